@@ -116,7 +116,7 @@ def _omits_errors(report: DiagnosisReport, other: DiagnosisReport, cause: Diagno
     """Return whether a report left out an error with which the other one showed a cause."""
     shown = _list_rows_with_cause(other.error_rows, cause)
     untried_tasks = {row.point.task for row in shown} - {row.point.task for row in report.error_rows}
-    has_ended_early = any(note.code in ENDED_EARLY for note in report.notes)
+    has_ended_early = report.has_note(*ENDED_EARLY)
     return bool(untried_tasks or (shown and has_ended_early))
 
 

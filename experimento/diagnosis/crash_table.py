@@ -14,6 +14,7 @@ from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import NO_WEB_ERRORS
+from experimento.diagnosis.risk_text import shorten_list
 from experimento.output import junit
 from experimento.output.document import (
     Columns,
@@ -97,16 +98,15 @@ def _name_places(points: Sequence[CrashPoint]) -> str:
 def name_altered(rows: Sequence[CrashRow]) -> str:
     """Name the first effect that had other content after a crash, and count the rest; "" if there is none."""
     altered = (difference for row in rows for difference in row.effects if difference.deviation is Deviation.ALTERED)
-    first, *rest = dict.fromkeys(map(format_difference, altered)) or [""]
-    return f"{first} {_('y {n} más', n=count(len(rest)))}" if rest else first
+    names = list(dict.fromkeys(map(format_difference, altered)))
+    return " ".join(shorten_list(names, 1))
 
 
 def explain_unknown_rows(rows: Sequence[CrashRow], *, is_errors_only: bool = False) -> Iterator[str]:
     """Yield a sentence for each `why` of some rows, which names those rows."""
     for why in dict.fromkeys(row.why for row in rows if row.why):
         points = [_name_row(row, is_errors_only=is_errors_only) for row in rows if row.why == why]
-        if len(points) > _MAX_NAMED_CRASHES:
-            points[_MAX_NAMED_CRASHES:] = [_("y {n} más", n=count(len(points) - _MAX_NAMED_CRASHES))]
+        points = shorten_list(points, _MAX_NAMED_CRASHES)
         reason = clean(why.rstrip("."), 500)
         yield _("Sin resultado en {crashes}: {why}.", crashes="; ".join(points), why=reason)
 

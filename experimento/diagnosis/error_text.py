@@ -13,7 +13,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.diagnosis.crash_table import LONGEST_CELL, choose_tone, describe_outcome, link_causes, list_accepted
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.diagnosis.risk_text import format_task_names, quote
+from experimento.diagnosis.risk_text import format_task_names, quote, shorten_list
 from experimento.output.document import (
     Details,
     Document,
@@ -215,8 +215,10 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
         lines_by_note[describe_hanging_call()].append(_format_line(call))
     for note, lines in lines_by_note.items():
         distinct = list(dict.fromkeys(lines))
+        if is_brief and len(distinct) > _BRIEF_LINES:
+            distinct = shorten_list(distinct, _BRIEF_LINES - 1)
         title: Text = [Styled(_("Nota"), bold=True), " · ", quote(note)]
-        yield Item(title, [*map(quote, _shorten(distinct) if is_brief else distinct)], Tone.NEUTRAL)
+        yield Item(title, [*map(quote, distinct)], Tone.NEUTRAL)
 
 
 def _collect_losing_exceptions(rows: Sequence[CrashRow]) -> dict[str, str]:
@@ -262,13 +264,6 @@ def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
 
 def describe_hanging_call() -> str:
     return _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea si usa prefork")
-
-
-def _shorten(lines: list[str]) -> list[str]:
-    if len(lines) <= _BRIEF_LINES:
-        return lines
-    shown = lines[: _BRIEF_LINES - 1]
-    return [*shown, _("y {n} más", n=count(len(lines) - len(shown)))]
 
 
 def name_faults(points: Iterable[CrashPoint]) -> str:

@@ -20,8 +20,16 @@ from experimento.diagnosis.error_text import (
     name_faults,
 )
 from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk, RiskState
-from experimento.diagnosis.ranking import RankedFinding, list_leftovers
-from experimento.diagnosis.risk_text import STATES, explain_risk, format_task_names, is_patched, label_texts, quote
+from experimento.diagnosis.ranking import RankedFinding
+from experimento.diagnosis.risk_text import (
+    STATES,
+    explain_risk,
+    format_task_names,
+    is_patched,
+    label_texts,
+    quote,
+    shorten_list,
+)
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.story import describe_overlap_occasion, list_earlier_effects, tell_story
 from experimento.output.document import (
@@ -185,7 +193,7 @@ class _FindingWriter:
 
     def _needs_accept_command(self, finding: RankedFinding) -> bool:
         """Without a proof, the released title has no number. For an undecided finding, there may be nothing to fix."""
-        if not finding.offers or any(note.code in ENDED_EARLY for note in self._report.notes):
+        if not finding.offers or self._report.has_note(*ENDED_EARLY):
             return False
         has_only_doubts = bool(finding.worst_harms) and not finding.is_shown
         return not self._report.is_proved or finding.state is RiskState.UNDECIDED or has_only_doubts
@@ -300,8 +308,7 @@ def _list_triggers(finding: RankedFinding) -> str:
         if point.fault and point.effect:
             errors[describe_effect(point.effect.kind, point.effect.target)].append(point)
     triggers = [f"{effect} ({name_faults(faults)})" for effect, faults in errors.items()]
-    if len(triggers) > _MAX_TRIGGERS:
-        triggers[_MAX_TRIGGERS:] = [_("y {n} más", n=count(len(triggers) - _MAX_TRIGGERS))]
+    triggers = shorten_list(triggers, _MAX_TRIGGERS)
     if crashes := [point for point in points if point.trial.is_crash]:
         victims = ", ".join(dict.fromkeys(_(point.trial.spec.title) for point in crashes))
         total = ngettext("{n} caída", "{n} caídas", len(crashes), n=count(len(crashes)))
@@ -491,8 +498,8 @@ def _list_harmless_items(report: DiagnosisReport, *, is_brief: bool) -> Iterator
     overlap_notes = [(row.point.task, note) for row in overlaps for note in list_overlap_notes(row)]
     for task, note in dict.fromkeys(overlap_notes):
         yield Item([Styled(_("Nota"), bold=True), " · ", quote(note)], [quote(f"`{clean(task, 200)}`")], Tone.NEUTRAL)
-    if leftovers := list_leftovers(report):
-        yield _describe_leftovers(leftovers)
+    if files_by_site := {file.site: file for row in report.crashes for file in row.leftovers}:
+        yield _describe_leftovers(list(files_by_site.values()))
 
 
 def _describe_leftovers(files: Sequence[RequestEffect]) -> Item:

@@ -103,7 +103,7 @@ def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport |
 
 def _is_empty_proof(report: DiagnosisReport) -> bool:
     """Return whether a proof tried nothing, as when the application was not running or its task had no work."""
-    if report.lacks_work or report.has_failed_to_begin:
+    if report.has_proved_nothing:
         return True
     return report.is_proved and not report.crashes and all(proof.error for proof in report.proofs)
 
@@ -116,7 +116,7 @@ def _shares_faults(report: DiagnosisReport, earlier: DiagnosisReport) -> bool:
 
 
 def _has_faults(report: DiagnosisReport) -> bool:
-    return report.is_proved and all(note.code != "request_failed" for note in report.notes)
+    return report.is_proved and not report.has_note("request_failed")
 
 
 def _read_reports(out: Path) -> Iterator[tuple[Path, DiagnosisReport]]:

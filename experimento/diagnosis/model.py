@@ -174,24 +174,26 @@ class DiagnosisReport:
         """The crashes, summed up by fault, and the faults that ran under load."""
         return [*summarize_crashes(self.crashes), *self.proofs]
 
-    @property
-    def lacks_work(self) -> bool:
-        """Whether the task that it was to prove had nothing to do."""
-        return any(note.code == "no_work" for note in self.notes)
+    def has_note(self, *codes: str) -> bool:
+        return any(note.code in codes for note in self.notes)
 
     @property
-    def has_failed_to_begin(self) -> bool:
-        """Whether that task could not be prepared or published."""
-        return any(note.code == "not_begun" for note in self.notes)
+    def lacks_work(self) -> bool:
+        return self.has_note("no_work")
+
+    @property
+    def has_proved_nothing(self) -> bool:
+        """Whether the task that it was to prove had nothing to do, or could not be prepared or published."""
+        return self.has_note("no_work", "not_begun")
 
     @property
     def is_interrupted(self) -> bool:
-        return any(note.code == "interrupted" for note in self.notes)
+        return self.has_note("interrupted")
 
     @property
     def is_partial(self) -> bool:
         """Whether its proof ended early, or left out a task."""
-        return any(note.code in (*ENDED_EARLY, *UNCRASHED) for note in self.notes)
+        return self.has_note(*ENDED_EARLY, *UNCRASHED)
 
 
 class RiskState(Enum):
@@ -268,7 +270,7 @@ def _drop_low_results(row: CrashRow) -> CrashRow:
 
 def choose_exit_code(report: DiagnosisReport) -> Exit:
     """Return NOT_MET while a risk remains. MET after `--prove` also needs every fault to have been decided."""
-    if report.lacks_work or report.has_failed_to_begin:
+    if report.has_proved_nothing:
         return Exit.INCONCLUSIVE
     report = drop_tolerated(report)
     verdicts = judge_risks(report)

@@ -1,12 +1,7 @@
-"""Describe the suggested patch, and what a diagnosis did not examine."""
-
-from collections.abc import Callable, Mapping
-from typing import NamedTuple
+"""The sentences about the suggested patch, and about what a diagnosis did not examine."""
 
 from comun.i18n.language import N_
-from experimento.causes.catalogue import SETTINGS, respell_settings
-from experimento.causes.model import Fact
-from experimento.diagnosis.model import ENDED_UNCOMMITTED, DiagnosisReport
+from experimento.diagnosis.model import ENDED_UNCOMMITTED
 
 WEAK_BASELINES = {  # with `--severity high`, these are notes
     "failing_call": N_(
@@ -207,47 +202,10 @@ SENTENCES = {
         "El clúster de RabbitMQ, sus políticas y las colas quorum. Se supone un `consumer_timeout` de {timeout}."
     ),
 }
-_SENTENCES_WITHOUT_CRASHES = {
+SENTENCES_WITHOUT_CRASHES = {
     "ignored_tasks": N_("Los errores de las tareas de `[app] ignore`: {tasks}."),
     "follows_crash": N_("La primera petición tras el error «{point}», que salió mal cada vez: {why}"),
     "relay": N_("Los errores del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
     "other_process": N_("Los errores de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
 }
-_ONLY_ABOUT_CRASHES = ("no_effects", "no_web", "silent_web", "no_web_gap")  # "no_crashes" includes them
-
-_NEGLIGIBLE_HOLD = 10  # seconds
-FactFormatter = Callable[[Fact, Mapping[str, str]], str]
-
-
-class PatchText(NamedTuple):
-    """A report's patch in words. Backticks in the sentences enclose code."""
-
-    snippets: list[tuple[str, str]]  # an instruction, and the text to paste
-    notes: list[str]
-    prices: list[str]
-    unexamined: list[str]
-
-
-def describe_patch(report: DiagnosisReport, format_fact: FactFormatter) -> PatchText:
-    """Return the patch's snippets and translated notes. `format_fact` formats a fact from a table of templates."""
-    patch = report.patch
-    notes = [format_fact(note, SENTENCES) for note in patch.notes if not _is_negligible_hold(note)]
-    return PatchText(
-        [(format_fact(snippet.place, SENTENCES), "\n".join(snippet.lines)) for snippet in patch.snippets],
-        [respell_settings(note, report.names) for note in notes],
-        [format_fact(price, SETTINGS) for price in patch.prices],
-        _describe_unexamined(report, format_fact),
-    )
-
-
-def _describe_unexamined(report: DiagnosisReport, format_fact: FactFormatter) -> list[str]:
-    if not report.is_errors_only:
-        return [format_fact(fact, SENTENCES) for fact in report.unexamined]
-    sentences = SENTENCES | _SENTENCES_WITHOUT_CRASHES
-    return [format_fact(fact, sentences) for fact in report.unexamined if fact.code not in _ONLY_ABOUT_CRASHES]
-
-
-def _is_negligible_hold(note: Fact) -> bool:
-    """Return whether a note reports a hold too short to matter: the advised timeout is at least five minutes."""
-    total = note.values.get("total")
-    return note.code == "longest_hold" and isinstance(total, int | float) and total < _NEGLIGIBLE_HOLD
+ONLY_ABOUT_CRASHES = ("no_effects", "no_web", "silent_web", "no_web_gap")  # "no_crashes" includes them

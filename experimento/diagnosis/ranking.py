@@ -155,12 +155,6 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
     return sorted(findings, key=_rank_finding)
 
 
-def list_leftovers(report: DiagnosisReport) -> list[RequestEffect]:
-    """Return one stray file for each line that left any. They come after all the findings, and fail nothing."""
-    files_by_site = {file.site: file for row in report.crashes for file in row.leftovers}
-    return list(files_by_site.values())
-
-
 def list_places(report: DiagnosisReport) -> list[str]:
     """Return every `file:line` whose source a report may show."""
     places = []

@@ -12,7 +12,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import shell_join
 from comun.text import clean
-from experimento.causes.catalogue import respell_settings
+from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence, format_versions
 from experimento.diagnosis import assumptions, crash_table, error_text, history, unmatched
 from experimento.diagnosis.acceptance_text import build_offers, describe_acceptances
@@ -29,11 +29,13 @@ from experimento.diagnosis.model import (
     select_reported_verdicts,
 )
 from experimento.diagnosis.news import list_news
-from experimento.diagnosis.patch_text import describe_patch
+from experimento.diagnosis.patch_text import SENTENCES
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import (
     COLUMNS,
     STATES,
+    describe_patch_notes,
+    describe_unexamined,
     explain_risk,
     explain_test_outcome,
     format_note,
@@ -94,7 +96,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
     counts = _tabulate_faults(report)
     faults = Section(_("Peticiones durante cada fallo"), [counts] if counts.rows else [])
     settings = make_table((_("Ajuste"), _("Valor")), report.settings.items())
-    unexamined = Bullets([*map(quote, describe_patch(report, format_setting).unexamined)])
+    unexamined = Bullets([*map(quote, describe_unexamined(report))])
     background = [
         Section(_("Detalle de cada riesgo"), list(_build_details(report, is_brief=is_brief))),
         Section(_("Límites de estos ajustes"), _build_limits(report)),
@@ -118,7 +120,7 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
     ]
-    if report.lacks_work or report.has_failed_to_begin:  # the reason must not scroll out of the terminal
+    if report.has_proved_nothing:  # the reason must not scroll out of the terminal
         return [_build_answer(report, [OnPage(advice, [])]), OnPage(details, [])]
     return [_build_answer(report, [Paragraph(news), *advice]), *details]
 
@@ -184,11 +186,11 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
 
 def _build_changes(report: DiagnosisReport) -> Iterator[Block]:
     """Yield the text to paste."""
-    patch = describe_patch(report, format_setting)
-    for instruction, code in patch.snippets:
-        yield from (Paragraph([quote(instruction)]), Code(code))
+    for snippet in report.patch.snippets:
+        yield Paragraph([quote(format_setting(snippet.place, SENTENCES))])
+        yield Code("\n".join(snippet.lines))
     if _needs_other_settings(report):
-        yield Paragraph([*map(quote, patch.notes)])
+        yield Paragraph([*map(quote, describe_patch_notes(report))])
 
 
 def _needs_other_settings(report: DiagnosisReport) -> bool:
@@ -205,14 +207,14 @@ def _choose_next_step(report: DiagnosisReport) -> str:
             "Ejecute `{command}` en la CI de la aplicación, para detectar el cambio que traiga un riesgo.",
             command=command,
         )
-    if any(note.code == "restart_differs" for note in report.notes):
+    if report.has_note("restart_differs"):
         return _(
             "Los ajustes cambiaron al reiniciar el trabajador. Repita `{command}` antes de pegar nada.", command=command
         )
     without_omissions = replace(report, notes=tuple(note for note in report.notes if note.code != "not_crashed"))
     if code is Exit.INCONCLUSIVE and choose_exit_code(without_omissions) is Exit.MET:
         return _("Para probar la petición entera, repita `{command}` sin `--task`.", command=command)
-    if code is Exit.INCONCLUSIVE or any(note.code == "proof_aborted" for note in report.notes):
+    if code is Exit.INCONCLUSIVE or report.has_note("proof_aborted"):
         return _("Resuelva las notas y los resultados sin decidir de este informe, y repita el diagnóstico.")
     return _("Haga los cambios, reinicie la aplicación y repita `{command}`.", command=command)
 
@@ -254,7 +256,8 @@ def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
     if report.is_errors_only or not rows:
         return []
     table = crash_table.tabulate_crashes(rows)
-    remarks = Paragraph([*map(quote, _list_crash_remarks(report))], Emphasis.NOTE)
+    pools = report.settings.get("worker_pool", "")
+    remarks = Paragraph([*map(quote, crash_table.list_remarks(rows, pools))], Emphasis.NOTE)
     drawing = crash_table.draw_request(rows, report.request_effects)
     is_folded = all(row.outcome is CrashOutcome.ONCE for row in rows if row.point == BASELINE)
     on_page = [*drawing, remarks, Details(_("Tabla de todas las caídas"), [table]) if drawing and is_folded else table]
@@ -310,9 +313,9 @@ def _build_limits(report: DiagnosisReport) -> Document:
         if verdict.risk and not verdict.counts and verdict.risk.fact.code not in changed
     ]
     items = [quote(explain_risk(verdict.risk)) for verdict in limits if verdict.risk]
-    items += label_texts((_("Con los ajustes nuevos"), text) for text in describe_patch(report, format_setting).prices)
+    items += label_texts((_("Con los ajustes nuevos"), format_setting(fact, SETTINGS)) for fact in report.patch.prices)
     if not _needs_other_settings(report):  # they explain the present values
-        items += map(quote, describe_patch(report, format_setting).notes)
+        items += map(quote, describe_patch_notes(report))
     remedies = [
         Item(verdict.diagnosis.title, label_texts([*_list_evidence(report, verdict), *_list_remedies(report, verdict)]))
         for verdict in limits
@@ -341,10 +344,6 @@ def render_junit(report: DiagnosisReport) -> str:
         is_met = choose_exit_code(report) is Exit.MET
         cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))
     return junit.render(report.name, "diagnose", cases, datetime.fromtimestamp(report.time).astimezone())
-
-
-def _list_crash_remarks(report: DiagnosisReport) -> list[str]:
-    return crash_table.list_remarks(report.crash_rows, report.settings.get("worker_pool", ""))
 
 
 def _list_notes(report: DiagnosisReport) -> list[str]:
@@ -411,7 +410,7 @@ def format_headline(report: DiagnosisReport) -> str:
 def _format_verdict(report: DiagnosisReport) -> str:
     if report.lacks_work:
         return _("Nada probado: la tarea no tuvo trabajo")
-    if report.has_failed_to_begin:
+    if report.has_note("not_begun"):
         return _("Nada probado: la prueba no pudo empezar")
     return _count_high_findings(report) if report.is_high_only else _count_risks(report)
 

@@ -67,7 +67,7 @@ def rate_risk(
             occasions.append(Occasion.UNTIMED_CRASH)
         if not occasions:
             return Rating(damage=Damage.TAKEN_OVER)
-        return Rating(min(occasions, key=list(Occasion).index), Damage.LOSS)
+        return Rating(min(occasions, key=lambda occasion: occasion.position), Damage.LOSS)
     if usual and risk.fact.code == "long_wait" and _rests_on_time_limits(risk, deployment, usual):
         return Rating(Occasion.SLOW_RUNS, Damage.REPEAT)
     if usual and risk.diagnosis is Diagnosis.IGNORED_SETTING and _is_only_tuning(risk, deployment):

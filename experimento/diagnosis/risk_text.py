@@ -6,7 +6,7 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count, figure
 from comun.i18n.language import N_, _
 from comun.text import clean
-from experimento.causes.catalogue import SETTINGS
+from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import (
     DiagnosisReport,
@@ -14,7 +14,7 @@ from experimento.diagnosis.model import (
     RiskState,
     RiskVerdict,
 )
-from experimento.diagnosis.patch_text import SENTENCES, WEAK_BASELINES
+from experimento.diagnosis.patch_text import ONLY_ABOUT_CRASHES, SENTENCES, SENTENCES_WITHOUT_CRASHES, WEAK_BASELINES
 from experimento.output.document import (
     Styled,
     Text,
@@ -146,6 +146,7 @@ COLUMNS = {
     "pending": N_("En curso"),
     "unknown": N_("Sin saberse"),
 }
+_NEGLIGIBLE_HOLD = 10  # seconds
 _MAX_NAMES = 5  # tasks named per risk
 
 
@@ -180,6 +181,30 @@ def format_note(report: DiagnosisReport, note: Fact) -> str:
     return format_setting(note, sentences)
 
 
+def describe_unexamined(report: DiagnosisReport) -> list[str]:
+    if not report.is_errors_only:
+        return [format_setting(fact, SENTENCES) for fact in report.unexamined]
+    sentences = SENTENCES | SENTENCES_WITHOUT_CRASHES
+    return [format_setting(fact, sentences) for fact in report.unexamined if fact.code not in ONLY_ABOUT_CRASHES]
+
+
+def describe_patch_notes(report: DiagnosisReport) -> list[str]:
+    notes = [format_setting(note, SENTENCES) for note in report.patch.notes if not _is_negligible_hold(note)]
+    return [respell_settings(note, report.names) for note in notes]
+
+
+def _is_negligible_hold(note: Fact) -> bool:
+    """Return whether a note reports a hold too short to matter: the advised timeout is at least five minutes."""
+    total = note.values.get("total")
+    return note.code == "longest_hold" and isinstance(total, int | float) and total < _NEGLIGIBLE_HOLD
+
+
+def shorten_list(texts: Sequence[str], limit: int) -> list[str]:
+    """Return the first `limit` texts, and then one such as "and 3 more" if there are others."""
+    omitted = len(texts) - limit
+    return [*texts[:limit], _("y {n} más", n=count(omitted))] if omitted > 0 else list(texts)
+
+
 def format_setting(fact: Fact, sentences: Mapping[str, str]) -> str:
     """Return a fact's sentence, or its code if only a later release knows it. Numbers are durations in seconds."""
     values = {
@@ -205,7 +230,7 @@ def explain_test_outcome(report: DiagnosisReport, risk: Risk, state: RiskState) 
         return _("Solo apareció en resultados aceptados.") if is_accepted else unseen
     if state is RiskState.UNDECIDED:
         return _("Tras {faults} quedaron peticiones sin terminar o sin explicar.", faults=faults)
-    if state is not RiskState.UNTRIED or any(note.code in ("request_failed", "proof_aborted") for note in report.notes):
+    if state is not RiskState.UNTRIED or report.has_note("request_failed", "proof_aborted"):
         return ""
     if faults or report.is_interrupted:  # the file may well have the process
         return _("No se pudo inyectar {faults}.", faults=faults) if faults else _(NOTES["interrupted"])
