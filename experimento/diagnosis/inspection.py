@@ -168,12 +168,20 @@ def add_risks(report: DiagnosisReport, system: System, deployment: Deployment) -
     registered_tasks = {task for worker in deployment.workers for task in worker.tasks}
     return replace(
         report,
-        suite_version=read_version(),
+        suite_version=_read_suite_version(),
         risks=tuple(list_risks(deployment)),
         patch=plan_patch(deployment, tables),
         acceptances=tuple(_read_acceptances(system, deployment)),
         unmatched=tuple(check_task_names(system, registered_tasks | deployment.timings.keys())),
     )
+
+
+def _read_suite_version() -> str:
+    """Return the suite's version, or "?" for a copy of its packages that has no `pyproject.toml`."""
+    try:
+        return read_version()
+    except OSError:
+        return "?"
 
 
 def _read_acceptances(system: System, deployment: Deployment) -> Iterator[Acceptance]:
