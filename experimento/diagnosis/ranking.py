@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
+from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import (
@@ -236,5 +237,6 @@ def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
     """Return a sort key. Of equal ratings, the code comes before a setting, and then the worst harm and effect."""
     rank = rank_rating(finding.rating, is_shown=finding.is_shown)
     worst_kind = min((list(HarmKind).index(harm.kind) for harm in finding.worst_harms), default=0)
-    effects = finding.effects  # the fewer are missing, the more has stayed behind half done
-    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, rank_effects(effects), len(effects)
+    # The later a view dies, the less is missing, and the more stays behind half done.
+    missing = len(finding.effects) if all(harm.trial is Trial.WEB_KILL for harm in finding.harms) else 0
+    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, rank_effects(finding.effects), missing

@@ -39,7 +39,7 @@ BUGS = {
     "kpi_hook_logs": Bug("bug.post_submission", "killed_child", "child_kill"),
     "lms_digest_emails": Bug("bug.send_digest", "not_idempotent", "worker_kill", other_findings=2),
     "mailqueue_swallowed_failure": Bug("bug.deliver", "error_swallowed", "refused"),
-    "metabrainz_webhook_queue": Bug("web", "error_swallowed", "refused_every_time", rank=3),
+    "metabrainz_webhook_queue": Bug("web", "error_swallowed", "refused_every_time", rank=2),
     "notify_pending_job": Bug("bug.start_due_jobs", "stuck_after_error", "refused_every_time"),
     "paperless_task_status": Bug("bug.consume", "killed_child", "child_kill"),
     "revel_payout_statements": Bug("bug.pay_referrers", "stuck_after_error", "refused", rank=2, other_findings=4),
