@@ -90,7 +90,7 @@ def measure_result(
     after = measures.intended >= during_end
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
-    recovered = measure_recovery(measures, injected, undone, required)
+    recovered = measure_recovery(_discount_stalls(run, measures), injected, undone, required)
     if run.observations is not None and (spans := list_fault_spans(run)):
         before = measures.done < spans[0][0]
         after = ~before & ~flag_during_faults(run, measures)
@@ -205,6 +205,21 @@ def measure_recovery(measures: Measures, injected: int, undone: int, required: f
     back = _find_service_restored(measures, undone, required)
     drained = _find_backlog_cleared(measures, injected, undone)
     return None if back is None or drained is None else max(back, drained) - undone
+
+
+def _discount_stalls(run: Run, measures: Measures) -> Measures:
+    """Subtract the generator's lag from the requests that it delayed while the system had almost nothing to do.
+
+    A generator that stalls for a second sends that second's requests at once, which is no backlog of the system's.
+    If many requests were waiting for the system, the delay counts.
+    """
+    sent = np.array([record.sent or record.intended for record in run.counted], np.int64)
+    lag = np.array([record.lag or 0 for record in run.counted], np.int64)
+    sent_before = np.searchsorted(np.sort(sent), measures.intended)
+    done_before = np.searchsorted(np.sort(measures.done), measures.intended)
+    own_lag = np.where(sent_before - done_before < _MIN_BACKLOG, lag, 0)
+    stages = {**measures.stages, END_TO_END: measures.stages[END_TO_END] - own_lag}
+    return replace(measures, done=measures.done - own_lag, stages=stages)
 
 
 def _find_service_restored(measures: Measures, undone: int, required: float) -> int | None:

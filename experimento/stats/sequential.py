@@ -1,6 +1,7 @@
 """Anytime-valid sequential tests for `--until-decided`. The verdict may be checked after every request."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
+from copy import deepcopy
 from heapq import heappop, heappush
 from math import ceil, sqrt
 from typing import Any, NamedTuple
@@ -210,6 +211,24 @@ class OrderedTest:
         if self._planned and self._test.has_failed_plainly(measure_progress(self.judged, self._planned, elapsed)):
             return Verdict.NOT_MET
         return self._test.verdict()
+
+
+class StopRule:
+    """End a load once its verdict would stand, whatever became of the requests that the generator itself failed."""
+
+    def __init__(self, test: OrderedTest) -> None:
+        self._worst_case = test
+        self._best_case: OrderedTest | None = None  # only needed from the first such request on
+
+    def is_decided(self, ended: Sequence[tuple[int, bool | None]], before: int) -> bool:
+        """Add requests as `OrderedTest.update` does. A success of None is unknown."""
+        if self._best_case is None and any(good is None for _intended, good in ended):
+            self._best_case = deepcopy(self._worst_case)
+        worst = self._worst_case.update([(intended, good is True) for intended, good in ended], before)
+        if self._best_case is None:
+            return worst is not None
+        best = self._best_case.update([(intended, good is not False) for intended, good in ended], before)
+        return worst is Verdict.MET or best is Verdict.NOT_MET
 
 
 def make_ordered_test(target: float, plan: Mapping[str, Any]) -> OrderedTest:

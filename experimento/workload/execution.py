@@ -15,7 +15,7 @@ from experimento.output.progress import ProgressBar
 from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome, are_refusals
 from experimento.stats.formatting import format_duration
-from experimento.stats.sequential import OrderedTest
+from experimento.stats.sequential import OrderedTest, StopRule
 from experimento.workload.live import LiveStats
 from experimento.workload.load import LATE, ClosedModel, GeneratorStats, LoadGenerator, OpenModel
 
@@ -56,6 +56,7 @@ def execute_load(
     """
     clock = Clock()
     completed = list[Record]()
+    stop_rule = StopRule(test) if test else None
     decided = False
     is_denied = False
     codes = set[int]()
@@ -80,13 +81,13 @@ def execute_load(
             live.add(batch, clock.now())
             if show is not None:
                 show(batch, bar)
-            if test is not None and not decided:
-                ended = (
-                    (record.intended, record.outcome is RequestOutcome.ACCEPTED)
+            if stop_rule and not decided:
+                ended = [
+                    (record.intended, None if record.client_limit else record.outcome is RequestOutcome.ACCEPTED)
                     for record in batch
                     if is_counted(record)
-                )
-                decided = test.update(ended, generator.ended_before()) is not None
+                ]
+                decided = stop_rule.is_decided(ended, generator.ended_before())
             codes.update(record.code for record in batch if record.code is not None)
             is_denied = len(completed) >= max(_MIN_DENIALS, users) and are_refusals(codes)
             if interrupt.asked or decided or is_denied or (stop_file is not None and stop_file.exists()):

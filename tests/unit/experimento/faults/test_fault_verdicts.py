@@ -299,3 +299,17 @@ def test_liveness_without_proc_sends_no_signal(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(Path, "exists", lambda _path: False)
     monkeypatch.setattr(os, "kill", lambda *_args: pytest.fail("a signal was sent"))
     assert (read_start_time(os.getpid()), read_start_time(ended.pid)) == ("", None)
+
+
+@pytest.mark.parametrize(("is_own_stall", "recovery"), [(True, 0), (False, 2 * SECOND)])
+def test_a_stall_of_the_generator_is_no_backlog(is_own_stall, recovery):
+    resumed = INJECTED + 2 * SECOND
+
+    def delay(record):
+        if not INJECTED <= record.intended < resumed:
+            return record
+        late = record._replace(done=resumed + 1_000)
+        return late._replace(sent=resumed, lag=resumed - record.intended) if is_own_stall else late
+
+    run = replace(HEALTHY, records=list(map(delay, HEALTHY.records)), reconciliation=None, trails={})
+    assert played(run).result.recovery == pytest.approx(recovery, abs=SECOND / 5)

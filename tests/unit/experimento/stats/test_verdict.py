@@ -10,6 +10,7 @@ from experimento.stats.sequential import (
     MinimumSample,
     OrderedTest,
     SequentialTest,
+    StopRule,
     bound_outage_requests,
     compute_minimum_sample,
 )
@@ -349,3 +350,12 @@ def test_an_outage_of_some_seconds_hits_no_more_requests_than_the_load_can_make(
     assert bound_outage_requests(asdict(load)) == 1
     if isinstance(load, OpenModel):
         assert count_affected_requests(parse_outage("5s"), np.array(list(load.offsets()))) <= longest
+
+
+def test_the_generators_own_failures_do_not_end_a_load():
+    def fail_each_tenth(numbers, outcome):
+        return [(number, True if number % 10 else outcome) for number in numbers]
+
+    rule = StopRule(OrderedTest(SequentialTest(0.99)))
+    assert not rule.is_decided(fail_each_tenth(range(300), None), before=300)
+    assert rule.is_decided(fail_each_tenth(range(300, 900), False), before=900)
