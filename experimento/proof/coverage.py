@@ -78,7 +78,7 @@ def _add_worker_kills(points: Sequence[CrashPoint], follower: Follower) -> Itera
 
     A whole proof sees such a second run at the task's last steps, which `--severity high` leaves out.
     """
-    workers = list_workers(follower.list_instances())
+    workers = follower.list_workers()
     for point in points:
         yield point
         if point.trial is Trial.CHILD_KILL and point.effect:

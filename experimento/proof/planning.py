@@ -1,7 +1,7 @@
 """Choose the crashes to make, and their order, from a request without a crash."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -32,26 +32,28 @@ def plan_crashes(
     workers: Mapping[str, tuple[str, Worker]],
     *,
     has_broker: bool,
-    list_gaps: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
-    list_error_targets: Callable[[Delivery], Sequence[NextEffect]] = lambda _run: (),
-    list_overlaps: Callable[[CrashPoint, Delivery], Iterable[CrashPoint]] | None = None,
+    usual: UsualRequest | None = None,
+    interval: float = 0.0,
 ) -> list[CrashPoint]:
     """Return the crashes for a request with these events, in the order of its tasks and their steps.
 
     `workers` maps the process id of each worker that the suite can kill to its `[[process]]` name and the worker.
+    The effects in `usual` add the crashes between them, the errors and the overlaps.
     """
+    finder = GapFinder(usual) if usual else None
     points = []
     for name, runs in _group_runs(events).items():
         process, worker = _find_worker(runs, workers)
         is_prefork = worker is not None and worker.pool == "prefork"
         for run, attempt, call in _choose_attempts(runs) + _choose_later_calls(runs):
-            for step, effect in _list_places(RunShape.of(run, events), list_gaps(run)):
+            gaps = finder.list_task_gaps(run) if finder else ()
+            for step, effect in _list_places(RunShape.of(run, events), gaps):
                 trials = _list_task_trials(Situation(step, is_prefork, has_broker))
                 points += [CrashPoint(name, step, trial, attempt, process, call, effect) for trial in trials]
-            place = CrashPoint(name, CrashStep.EFFECT, Trial.TASK_ERROR, attempt, process, call)
-            points += _plan_errors(place, list_error_targets(run))
-            if list_overlaps:
-                points += list_overlaps(replace(place, trial=Trial.OVERLAP), run)
+            if usual and finder:
+                place = CrashPoint(name, CrashStep.EFFECT, Trial.TASK_ERROR, attempt, process, call)
+                points += _plan_errors(place, finder.list_error_targets(run))
+                points += plan_overlaps(usual, interval, replace(place, trial=Trial.OVERLAP), run)
     return points
 
 
@@ -69,18 +71,12 @@ def plan_overlaps(usual: UsualRequest, interval: float, place: CrashPoint, run: 
     yield from (replace(hold, rival=Rival.TICK, interval=interval) for hold in holds)
 
 
-def plan_web_crashes(process: str, gaps: Sequence[NextEffect]) -> list[CrashPoint]:
-    """Return the crashes of the web server's `[[process]]`, before each of these effects."""
+def plan_web_faults(process: str, finder: GapFinder) -> list[CrashPoint]:
+    """Return the crashes of the web server's `[[process]]` between its effects, and each way to make one fail."""
+    place = CrashPoint(process, CrashStep.EFFECT, Trial.WEB_ERROR, process=process)
     trials = [trial for trial in Trial if trial.hits_web and trial.is_crash]
-    points = []
-    for gap in gaps:
-        points += [CrashPoint(process, CrashStep.EFFECT, trial, process=process, effect=gap) for trial in trials]
-    return points
-
-
-def plan_web_errors(process: str, targets: Sequence[NextEffect]) -> list[CrashPoint]:
-    """Return each way to make these effects of the web server's `[[process]]` fail."""
-    return list(_plan_errors(CrashPoint(process, CrashStep.EFFECT, Trial.WEB_ERROR, process=process), targets))
+    crashes = [replace(place, trial=trial, effect=gap) for gap in finder.list_web_gaps() for trial in trials]
+    return [*crashes, *_plan_errors(place, finder.list_error_targets(None))]
 
 
 def _plan_errors(place: CrashPoint, targets: Sequence[NextEffect]) -> Iterator[CrashPoint]:

@@ -7,7 +7,7 @@ from comun.i18n.language import _
 from experimento.causes.model import Fact
 from experimento.journal.loaded_files import runs_old_code
 from experimento.output.terminal import GrowingLine, echo
-from experimento.processes.instance import Instance, list_workers
+from experimento.processes.instance import Instance
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
@@ -64,11 +64,10 @@ class ProofSession:
             self._results.rows[:1] = [uncrashed.summarize(row)]
 
     def _follow_and_crash(self) -> bool:
-        echo(
-            _("Siguiendo una petición sin ninguna caída…")
-            if self._request.with_crashes
-            else _("Siguiendo una petición normal…")
-        )
+        if self._request.with_crashes:
+            echo(_("Siguiendo una petición sin ninguna caída…"))
+        else:
+            echo(_("Siguiendo una petición normal…"))
         plan = self._follow_first_request()
         self._request.on_request()
         services = list_service_names(self._system)
@@ -99,13 +98,13 @@ class ProofSession:
         if not self._system.tables.put.in_worker:
             return self._follower.follow_request()
         self._enable_pauses()
-        with PauseControl(self._system.journals, list_workers(self._follower.list_instances())):
+        with PauseControl(self._system.journals, self._follower.list_workers()):
             return self._follower.follow_request()
 
     def _run_with_pauses(self, plan: CrashPlan) -> bool:
         """Enable pauses, record the effects and make the crashes. Return False to fall back on kills under load."""
         self._enable_pauses()
-        workers = list_workers(self._follower.list_instances())
+        workers = self._follower.list_workers()
         self._restarter.check_workers()
         outdated = [worker for worker in workers if not (worker.injects_errors and worker.expires_keys)]
         if outdated and self._request.with_overlaps:
@@ -144,7 +143,7 @@ class ProofSession:
         None is restarted if a worker that needs it has no `start` command, or too old an agent.
         """
         # A trial's restart would load the edited code, whose effects would not match those of the baselines.
-        is_outdated = runs_old_code(list_workers(self._follower.list_instances()), self._system.journals)
+        is_outdated = runs_old_code(self._follower.list_workers(), self._system.journals)
         instances = []
         for instance in self._follower.list_instances():
             self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
@@ -194,8 +193,7 @@ class ProofSession:
         watcher = self._follower.watcher
         shared_deploys = {}
         if usual and self._request.is_high_only:
-            workers = list_workers(self._follower.list_instances())
-            shared_deploys = plan_shared_deploys(self._results.points, usual, workers)
+            shared_deploys = plan_shared_deploys(self._results.points, usual, self._follower.list_workers())
         stand_ins_first = sorted(self._results.points, key=lambda point: point in shared_deploys)
         points = order_crashes(stand_ins_first, watcher.usual_probe.operations if watcher else ())
         context = CrashContext(

@@ -13,12 +13,12 @@ from experimento.proof.estimate import Forecast
 from experimento.proof.inject.crasher import CrashContext, Crasher, NotInjectable
 from experimento.proof.inject.injector import find_swept_errors, has_background_process
 from experimento.proof.inject.kinds import load_crasher
+from experimento.proof.judge.uncrashed import UncrashedRequest
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.row import CrashRow
 from experimento.proof.observe.sending import LockedOut
-from experimento.proof.observe.uncrashed import UncrashedRequest
 from experimento.proof.planning import is_plain_restart
 from experimento.proof.results import ProofResults
 from experimento.proof.wording import format_outcome, format_point, list_sharing_notes
@@ -59,11 +59,8 @@ class TrialLoop:
     def _run_and_repeat(self, forecast: Forecast) -> None:
         results = self._results
         forecast.announce(results.points)
-        context = self._context
-        points = context.points
-        trials = {point.trial for point in points}
-        crashers = {trial: load_crasher(trial)(context) for trial in trials}
-
+        trials = {point.trial for point in self._context.points}
+        crashers = {trial: load_crasher(trial)(self._context) for trial in trials}
         if not self._run_planned(crashers, forecast):
             results.notes.append(Fact("application_broken"))
             return
@@ -77,7 +74,7 @@ class TrialLoop:
         self._follower.check_lockout()
         if not any(row.breaks_later_requests for row in results.rows):
             for request in self._follower.uncrashed.list_doubtful():
-                self._settle_doubt(request, context)
+                self._settle_doubt(request, self._context)
 
     def _run_planned(self, crashers: Mapping[Trial, Crasher], forecast: Forecast) -> bool:
         """Make each planned trial. Return False if one breaks the application before the last."""

@@ -17,6 +17,7 @@ from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
 from experimento.proof.inject.next_tick import has_backlog
 from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.judge.uncrashed import UncrashedRequest, blame_on_proof
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint, has_missing
@@ -26,7 +27,6 @@ from experimento.proof.observe.follower import MAX_HARMED, Follower
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.relays import RelaySearch
 from experimento.proof.observe.sending import LockedOut, Missed
-from experimento.proof.observe.uncrashed import UncrashedRequest, blame_on_proof
 
 _MAX_REPEATS = 3  # of a crash after which a task fails as it also does without one
 

@@ -7,11 +7,10 @@ from functools import cached_property
 from typing import cast
 
 from celery_accounting.effects.record import Operation
-from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
+from celery_accounting.faults import SUCCESSORS, Fault, FaultEvent, FaultEventKind
 from comun.i18n.language import N_, _
 from experimento.causes.model import Fact
 from experimento.journal.worker_records import read_beats
-from experimento.processes.instance import list_workers
 from experimento.processes.services import find_services
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
@@ -80,7 +79,8 @@ class ErrorInjector(Crasher):
         return super()._crash_with_retries(point, crash_request)
 
     def _request_fault(self, task: str, point: CrashPoint) -> str:
-        self._control.name_successors(self._follower.postponed.usual_delays)
+        # The agents need the usual delay of each scheduled task, so that none passes for a retry.
+        self._control.request(SUCCESSORS, **self._follower.postponed.usual_delays)
         return self._control.request_fault(task, point, self._watcher.usual.list_polling_tasks())
 
     def _collect_evidence(self, point: CrashPoint, probe: Probe, log: list[FaultEvent], failure: str) -> Evidence:
@@ -142,7 +142,7 @@ def has_background_process(follower: Follower) -> bool:
     """
     system = follower.system
     own_tasks = follower.usual.runs if follower.usual else ()
-    schedule = [entry for worker in list_workers(follower.list_instances()) for entry in worker.intervals.items()]
+    schedule = [entry for worker in follower.list_workers() for entry in worker.intervals.items()]
     intervals = [interval for task, interval in schedule if interval and task not in own_tasks]
     if any(interval <= system.tables.require.deadline for interval in intervals):
         return True
@@ -167,8 +167,3 @@ def _was_resumed(evidence: Evidence, observer: Probe) -> bool:
 
 def _list_rows(operations: Sequence[Operation]) -> set[str]:
     return {change.row for effect in list_effects(operations) for change in effect.changes or ()}
-
-
-def make_unended_evidence(point: CrashPoint, probe: Probe) -> Evidence:
-    """Return the evidence of an error after which a task did not end."""
-    return Evidence(Crash(point), probe.id, has_ended=False)

@@ -5,7 +5,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -80,33 +80,26 @@ class PauseControl:
     def mark_request(self) -> None:
         """Tell the agents that a request begins. They leave timestamps from now on out of the comparison."""
         self.clock.reset()
-        for folder in self._folders:
-            self._write(folder / pause.LEASE, f"{self._salt}\n{time.time():.0f}")
+        self._write(pause.LEASE, f"{self._salt}\n{time.time():.0f}")
 
     def record_queries(self) -> None:
         """Have the agents record the queries before which an overlap may hold a run. Raises OSError."""
-        for folder in self._folders:
-            self._write(folder / pause.QUERIES, "")
+        self._write(pause.QUERIES, "")
 
-    def request(self, step: str, **task: Any) -> None:
+    def request(self, step: str, /, **task: Any) -> None:
         """Ask for one pause at a step, of a task with these properties. Raises OSError."""
-        for folder in self._folders:
-            self._write(pause.get_path(folder, step, "request"), json.dumps(task))
+        self._write(f"pause-{step}.request", json.dumps(task))
 
     def request_effect(self, task: str, effect: NextEffect) -> None:
         """Ask for a pause before an effect of the task with this id. An empty `task` means a web request."""
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
 
-    def request_second_run(self, effect: NextEffect) -> None:
-        """While one run is paused before an effect, ask for a pause of the next that comes to this effect."""
-        token = secrets.token_hex(8)
-        self.request(pause.EFFECT, task=None, is_second=True, site=effect.site, occurrence=1, token=token)
-
     def advance_run(self, step: str, task: str, effect: NextEffect | None) -> None:
         """Let one of two paused runs go on, to a later effect or to its end. `task` is the first run's id."""
-        if effect and step == pause.SECOND:
-            self.request_second_run(effect)
+        if effect and step == pause.SECOND:  # pause whichever run comes to it next
+            token = secrets.token_hex(8)
+            self.request(pause.EFFECT, task=None, is_second=True, site=effect.site, occurrence=1, token=token)
         elif effect:
             self.request_effect(task, effect)
         self._remove(f"pause-{step}.claim")
@@ -126,11 +119,6 @@ class PauseControl:
         )
         self.request(faults.FAULT, **request._asdict())
         return request.token
-
-    def name_successors(self, delays: Mapping[str, float]) -> None:
-        """Tell the agents the usual delay of each task that the request schedules, so that none passes for a retry."""
-        for folder in self._folders:
-            self._write(pause.get_path(folder, faults.SUCCESSORS, "request"), json.dumps(delays))
 
     def read_fault_log(self, token: str) -> list[faults.FaultEvent]:
         """Return what the agents have done so far about a fault."""
@@ -168,8 +156,9 @@ class PauseControl:
             self._earlier_tasks.add(status.task)
         self._remove("pause-*")
 
-    def _write(self, path: Path, text: str) -> None:
-        write_for_agent(path, text, self._folders[path.parent])
+    def _write(self, name: str, text: str) -> None:
+        for folder, agent_file in self._folders.items():
+            write_for_agent(folder / name, text, agent_file)
 
     def _renew_lease(self) -> None:
         while not self._is_over.wait(_RENEWAL):

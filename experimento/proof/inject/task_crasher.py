@@ -24,7 +24,7 @@ from experimento.proof.model.evidence import Crash, Evidence, RequestState
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.row import NextTick
 from experimento.proof.observe.probe import CONFIRMATION, DueDeliveries, Probe
-from experimento.proof.observe.request_state import has_effect, wait_for_state
+from experimento.proof.observe.request_state import take_snapshot, wait_for_state
 from experimento.proof.observe.sending import Missed, Reply
 
 _ACK_TIMEOUT = 10.0  # seconds allowed for a worker to acknowledge; gevent in Celery 5.2 takes up to 2
@@ -204,7 +204,7 @@ class TaskCrasher(TaskHolder):
 
     def _note_if_unwitnessed(self, point: CrashPoint, probe: Probe) -> None:
         """Remember that the witnesses do not cover a task, if they are satisfied before its first attempt."""
-        if point.attempt == 1 and self._system.tables.witness and has_effect(probe):
+        if point.attempt == 1 and self._system.tables.witness and take_snapshot(probe).effects:
             self._context.unwitnessed.add((point.task, point.call))
 
     def _advance_to_step(self, crash: Crash, probe: Probe) -> PauseStatus:

@@ -13,7 +13,7 @@ from celery_accounting.event import Event, Kind
 from celery_accounting.faults import ClockEvent
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
 from experimento.journal.tasks import SECOND
-from experimento.journal.worker_records import read_beats
+from experimento.journal.worker_records import list_beat_processes
 from experimento.proof.compare.actors import Party
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
@@ -22,11 +22,7 @@ from experimento.proof.gaps import GapFinder
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference, has_missing
-from experimento.proof.model.recording import (
-    list_effects,
-    list_publications,
-    select_outside_tasks,
-)
+from experimento.proof.model.recording import list_effects, list_publications, select_outside_tasks
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.system.reading import System
 
@@ -106,8 +102,7 @@ class EffectWatcher:
 
     def count_namesakes(self, probe: Probe) -> Counter[str]:
         """Count the new tasks that are named like the request's, apart from the periodic ones."""
-        beats = self._list_beats()
-        periodic = {event.task for event in probe.new_events if event.process in beats}
+        periodic = self._list_periodic_tasks(probe)
         names = {event.task: event.name for event in probe.new_events if event.task not in periodic}
         return Counter(name for name in names.values() if name in self.usual.recorded_tasks)
 
@@ -207,8 +202,7 @@ class EffectWatcher:
 
     def list_background_effects(self, probe: Probe) -> list[Effect]:
         """Return the effects of periodic tasks, and of anything else but the request's view and tasks."""
-        beats = self._list_beats()
-        periodic = {event.task for event in probe.new_events if event.process in beats}
+        periodic = self._list_periodic_tasks(probe)
         return [
             effect
             for operation in probe.operations
@@ -234,11 +228,12 @@ class EffectWatcher:
         later_tasks = frozenset(event.task for event in probe.new_events) & self._later_tasks
         observation = replace(probe.observe(), later_tasks=later_tasks)
         if with_relayed and (self.expects_relay or not observation.is_marked):
-            observation = replace(observation, includes_relayed=True, beats=frozenset(self._list_beats()))
+            observation = replace(observation, includes_relayed=True, beats=list_beat_processes(self._journals))
         return ObservedRequest(self.usual, observation)
 
-    def _list_beats(self) -> set[str]:
-        return {beat.process for beat in read_beats(self._journals)}
+    def _list_periodic_tasks(self, probe: Probe) -> set[str]:
+        beats = list_beat_processes(self._journals)
+        return {event.task for event in probe.new_events if event.process in beats}
 
     def _learn_from(self, probe: Probe, *, with_relayed: bool) -> ObservedRequest:
         """Return a request's part of what a probe has read, and learn from it how the application shares work."""

@@ -5,7 +5,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from functools import partial
 from typing import NamedTuple, TypeVar
 
 from comun.config.settings import Settings
@@ -13,16 +12,19 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
+from experimento.journal.workers import Worker
 from experimento.processes.find import find_instances
-from experimento.processes.instance import BROKER, Instance
+from experimento.processes.instance import BROKER, Instance, list_workers
 from experimento.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
 from experimento.processes.waiting import READY
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.judge.model import Analysis
+from experimento.proof.judge.uncrashed import UncrashedRequest, UncrashedRequests
 from experimento.proof.judge.verdict import analyze, choose_policy, judge_trial
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import NO_CRASH, Evidence
 from experimento.proof.model.points import BASELINE, CrashPoint
+from experimento.proof.model.recording import list_effects, select_outside_tasks
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.baselines import BaselineSearch, RecordedRequest
 from experimento.proof.observe.effects import EffectWatcher, suggests_relay
@@ -32,8 +34,7 @@ from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.trailing import TrailingWork
-from experimento.proof.observe.uncrashed import UncrashedRequest, UncrashedRequests
-from experimento.proof.planning import plan_crashes, plan_overlaps, plan_web_crashes, plan_web_errors
+from experimento.proof.planning import plan_crashes, plan_web_faults
 from experimento.system.application import ApplicationEvidence
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
@@ -206,6 +207,9 @@ class Follower:
                 instances.append(instance)
         return instances
 
+    def list_workers(self) -> list[Worker]:
+        return list_workers(self.list_instances())
+
     def follow_request(self) -> CrashPlan:
         """Follow a request without a crash, learn its tasks, and plan their crashes.
 
@@ -253,8 +257,7 @@ class Follower:
         baselines = search.choose_baselines()
         watcher = self._start_watcher(baselines)
         self._compare_earlier_requests(watcher)
-        web_points = plan_web_crashes(self.web, watcher.gaps.list_web_gaps())
-        web_points += plan_web_errors(self.web, watcher.gaps.list_error_targets(None))
+        web_points = plan_web_faults(self.web, watcher.gaps)
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
@@ -437,17 +440,8 @@ class Follower:
             for worker in instance.workers
         }
         has_broker = any(process.name == BROKER for process in self.system.tables.process)
-        list_gaps = self.watcher.gaps.list_task_gaps if self.watcher else lambda _run: ()
-        list_targets = self.watcher.gaps.list_error_targets if self.watcher else lambda _run: ()
-        list_overlaps = partial(plan_overlaps, self.usual, self.system.tables.put.every) if self.usual else None
-        points = plan_crashes(
-            events,
-            workers,
-            has_broker=has_broker,
-            list_gaps=list_gaps,
-            list_error_targets=list_targets,
-            list_overlaps=list_overlaps,
-        )
+        interval = self.system.tables.put.every
+        points = plan_crashes(events, workers, has_broker=has_broker, usual=self.usual, interval=interval)
         self._worker_table_names = {point.process for point in points}
         return points
 
@@ -457,8 +451,8 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
     start = len(probe.operations)
 
     def list_new_sites() -> set[str]:
-        operations = [operation for operation in probe.operations[start:] if not operation.task]
-        return sites & {effect.site for operation in operations for effect in operation.effects}
+        operations = select_outside_tasks(probe.operations[start:])
+        return sites & {effect.site for effect in list_effects(operations)}
 
     probe.wait(list_new_sites, seconds)
     return list_new_sites()
@@ -472,19 +466,19 @@ def _judge_baseline(probe: Probe) -> CrashRow:
     lacks_result = not probe.events or (state.effects == 0 and not probe.trace.failures)
     if lacks_result and probe.postponed_tasks:
         why = _("su resultado puede depender de una tarea programada para después de [require] deadline")
-        return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=why, sent_at=probe.sent_at)
+        return _make_unknown_row(why, probe)
     if probe.reply and not probe.events:  # a form's error may come with the status of a success
         try:
             probe.reply.check_words()
         except Refused as exc:
             return _make_unknown_row(exc, probe)
     if row.outcome is CrashOutcome.ONCE and not probe.events:  # such as an answer from a cache
-        row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=_("la petición no publicó ninguna tarea nueva"))
+        row = _make_unknown_row(_("la petición no publicó ninguna tarea nueva"), probe)
     return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
 
 
-def _make_unknown_row(miss: Missed, probe: Probe) -> CrashRow:
-    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(miss), sent_at=probe.sent_at)
+def _make_unknown_row(why: Missed | str, probe: Probe) -> CrashRow:
+    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(why), sent_at=probe.sent_at)
 
 
 def _identify_web_server(probe: Probe, service_by_process: dict[str, str]) -> str:

@@ -11,7 +11,7 @@ from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.journal.effects import EffectTail
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import Liveness, read_beats
+from experimento.journal.worker_records import Liveness, list_beat_processes
 from experimento.proof.judge.excuses import ALWAYS_IGNORED
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.recording import mask_ignored
@@ -238,9 +238,9 @@ class RequestLog:
             return
         all_events = [entry.event for entry in self.entries]
         with_id = Trace.of(self.journal_id, self.entries, *self.list_ticks()).tasks
-        beats = set()
+        beats = frozenset[str]()
         if any(event.task and event.task not in with_id for event in all_events):
-            beats = {beat.process for beat in read_beats(self._system.journals)}
+            beats = list_beat_processes(self._system.journals)
 
         answered = self._entries_before_response
         self.has_journal = has_publisher_journal(all_events, with_id, beats, answered)

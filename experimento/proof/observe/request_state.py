@@ -4,7 +4,6 @@ import time
 from dataclasses import replace
 
 from experimento.account.collect import AccountQuery, take_account
-from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes.findings import diagnose
 from experimento.journal.trace import Trace
@@ -26,7 +25,7 @@ def wait_for_state(probe: Probe, crash: Crash = NO_CRASH, due: DueDeliveries = N
             return False
         if snapshots:
             time.sleep(REREAD_INTERVAL)
-        snapshot = _take_snapshot(probe, crash)
+        snapshot = take_snapshot(probe, crash)
         snapshots.append(snapshot)
         endings = [snapshot.ending, *(branch.ending for branch in snapshot.others)]
         is_still_settled = probe.has_settled(crash, due)
@@ -34,7 +33,7 @@ def wait_for_state(probe: Probe, crash: Crash = NO_CRASH, due: DueDeliveries = N
 
     if probe.wait(has_final_snapshot):
         return snapshots[-1]
-    state = _take_snapshot(probe, crash)
+    state = take_snapshot(probe, crash)
     if crash.task and not probe.has_settled(crash, due):  # a delivery that was due never came
         return replace(state, ending=Ending(Outcome.UNDER_WAY, Reason.MOVING))
     return state
@@ -51,21 +50,8 @@ def _is_final(probe: Probe, ending: Ending, crash: Crash) -> bool:
     return is_crashed_task or is_confirmed
 
 
-def has_effect(probe: Probe) -> bool:
-    """Return whether the witnesses already have the request's effects.
-
-    Raises ConfigurationError or StoreUnavailable.
-    """
-    return bool(_take_snapshot(probe, NO_CRASH).effects)
-
-
-def has_stored_failure(probe: Probe, crash: Crash) -> bool:
-    """Return whether the result backend says that a crash's task has failed."""
-    return _take_snapshot(probe, crash).task_state is TaskState.FAILED
-
-
-def _take_snapshot(probe: Probe, crash: Crash) -> RequestState:
-    """Return the present evidence about the request and its siblings."""
+def take_snapshot(probe: Probe, crash: Crash = NO_CRASH) -> RequestState:
+    """Return the present evidence about the request and its siblings. Raises as `wait_for_state` does."""
     request_id = probe.journal_id or probe.id
     query = _build_query(probe, request_id, crash)
     account = take_account(probe.journals, query)

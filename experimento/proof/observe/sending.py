@@ -105,8 +105,8 @@ class Reply:
     def read_id(self) -> str:
         """Return the id of an accepted request. Raises Unreachable, Refused or LockedOut."""
         record = self._record
-        if record.outcome is RequestOutcome.ACCEPTED and record.id is not None:
-            return record.id
+        if self.is_accepted:
+            return str(record.id)
         self._check_setup()
         self.check_words()
         why = record.reason or _("no lleva el id donde dice [request.id]")

@@ -5,9 +5,10 @@ from collections.abc import Collection, Sequence
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
-from experimento.journal.worker_records import read_beats
+from experimento.journal.worker_records import list_beat_processes
 from experimento.processes.services import find_services
 from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.model.recording import select_outside_tasks
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.siblings import Siblings
 from experimento.system.reading import System
@@ -33,7 +34,7 @@ class TrailingWork:
         if self.request_count < _MIN_REQUESTS or self._system.tables.put.task:
             return set()
         self._observer.read()
-        beats = {beat.process for beat in read_beats(self._system.journals)}
+        beats = list_beat_processes(self._system.journals)
         counts = Counter[str]()
         for event in self._observer.new_events:
             is_retry = event.task == event.parent
@@ -50,9 +51,7 @@ class TrailingWork:
         if not (usual and web) or self.request_count < _MIN_REQUESTS:
             return []
         self._observer.read()
-        operations = [
-            operation for operation in self._observer.operations if operation.has_ended and not operation.task
-        ]
+        operations = [record for record in select_outside_tasks(self._observer.operations) if record.has_ended]
         self.map_processes_to_services(operations)
         first_effects: dict[str, Effect] = {}
         processes_by_site = defaultdict(list)  # one entry per occurrence

@@ -9,14 +9,15 @@ from celery_accounting import faults, pause
 from celery_accounting.event import IGNORED, Kind
 from celery_accounting.faults import FaultEventKind
 from comun.secrets import mask
-from experimento.proof.inject.injector import ErrorInjector, make_unended_evidence
+from experimento.account.evidence import TaskState
+from experimento.proof.inject.injector import ErrorInjector
 from experimento.proof.inject.next_tick import tick_after_sweep
 from experimento.proof.inject.task_crasher import TaskHolder
 from experimento.proof.judge.error_policy import may_be_stuck
 from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, Probe
-from experimento.proof.observe.request_state import has_stored_failure
+from experimento.proof.observe.request_state import take_snapshot
 
 
 class TaskErrorInjector(ErrorInjector, TaskHolder):
@@ -37,7 +38,7 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
 
     def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], Evidence]:
         if not self._wait_until_settled(probe, token):
-            return partial(make_unended_evidence, point, probe)
+            return partial(Evidence, Crash(point), probe.id, has_ended=False)
         log = self._control.read_fault_log(token)
         self._check_injected(point, log)
         failure = _read_failure(point, probe, task)
@@ -97,7 +98,8 @@ def _read_failure(point: CrashPoint, probe: Probe, task: str) -> str:
         reasons = [event for event in failures if not event.detail.startswith("SystemExit")] or failures
         return mask(reasons[-1].detail or reasons[-1].kind)
     is_ignored = any(event.task == task and event.detail == IGNORED for event in probe.trace.events(Kind.FINISHED))
-    return "FAILURE" if is_ignored and has_stored_failure(probe, Crash(point, task=task)) else ""
+    has_stored_failure = is_ignored and take_snapshot(probe, Crash(point, task=task)).task_state is TaskState.FAILED
+    return "FAILURE" if has_stored_failure else ""
 
 
 CRASHER = TaskErrorInjector

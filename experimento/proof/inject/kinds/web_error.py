@@ -6,8 +6,8 @@ from functools import partial
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.model import Fact
 from experimento.proof.inject.crasher import NotInjectable
-from experimento.proof.inject.injector import ErrorInjector, make_unended_evidence
-from experimento.proof.model.evidence import Evidence
+from experimento.proof.inject.injector import ErrorInjector
+from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 
@@ -43,7 +43,7 @@ class WebErrorInjector(ErrorInjector):
             raise NotInjectable(Fact.of("unmarked_web", name=point.process))
         self._check_injected(point, log)
         if not have_tasks_ended:
-            return partial(make_unended_evidence, point, probe)
+            return partial(Evidence, Crash(point), probe.id, has_ended=False)
         failure = reply.describe_failure(self._watcher.usual_probe.reply or reply)
         collect_evidence = partial(self._collect_evidence, point, probe, log, failure)
         self._wait_for_relay(probe, collect_evidence())

@@ -19,11 +19,7 @@ from experimento.proof.judge.excuses import list_changes
 from experimento.proof.judge.model import Verdict
 from experimento.proof.judge.verdict import CRASH_POLICY, judge
 from experimento.proof.model.evidence import Crash, Evidence
-from experimento.proof.model.points import (
-    CrashPoint,
-    NextEffect,
-    has_missing,
-)
+from experimento.proof.model.points import CrashPoint, NextEffect, has_missing
 from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.proof.observe.sending import LockedOut, Missed, Reply

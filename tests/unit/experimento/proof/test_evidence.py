@@ -8,12 +8,12 @@ from celery_accounting.effects.record import Action, Effect, EffectKind, Operati
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.trials import Trial
 from experimento.proof.gaps import commits_after_publication
+from experimento.proof.judge.uncrashed import UncrashedRequests, blame_on_proof
 from experimento.proof.judge.verdict import CRASH_POLICY, judge
 from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.sending import LockedOut, RateLimited, Refused, Reply, Unreachable
-from experimento.proof.observe.uncrashed import UncrashedRequests, blame_on_proof
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.answers import Answer
 from experimento.system.reading import read_system
