@@ -17,6 +17,7 @@ from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
 from experimento.proof.inject.next_tick import has_backlog
 from experimento.proof.inject.pauses import PauseControl
+from experimento.proof.judge.continuation import choose_claim_wait
 from experimento.proof.judge.uncrashed import UncrashedRequest, blame_on_proof
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence
@@ -207,7 +208,7 @@ class Crasher(ABC):
         self._follower.wait_for_late_effects(probe)
         had_sweeper = watcher.has_sweeper
         try:
-            failed = self._check_next_request(probe)
+            failed = self._check_next_request(probe, evidence)
             # A rate limit may look like any other error, for example if the template of its page is missing.
             were_refused = bool(failed) and not any(request.row.request for request in failed)
             if were_refused and not tries.repeats and self._follower.is_refusal_temporary():
@@ -234,14 +235,22 @@ class Crasher(ABC):
             self._follower.uncrashed.dismiss_similar(request)
         return replace(evidence, later_failure=mask(failed[-1].describe_failure()).rstrip("."))
 
-    def _check_next_request(self, probe: Probe) -> list[UncrashedRequest]:
-        """Return the requests that fail after a crash. A wait that was skipped may yet see a lock expire."""
+    def _check_next_request(self, probe: Probe, evidence: Evidence) -> list[UncrashedRequest]:
+        """Return the requests that fail after a crash. A wait that was skipped may yet see a lock or a claim expire."""
         failed = self._follower.check_next_request()
-        if not (failed and self._context.relays.seconds_left):
+        tick_wait = 0.0
+        if failed and evidence.next_tick:
+            blocked = replace(evidence, later_failure=failed[-1].describe_failure())
+            tick_wait = choose_claim_wait(self._follower.analyze(blocked))
+        wait = max(tick_wait, self._context.relays.seconds_left)
+        if not (failed and wait):
             return failed
         for request in failed:
             self._follower.uncrashed.dismiss_similar(request)
-        probe.follow(self._context.relays.seconds_left, is_relay=True)
+        if tick_wait:
+            self._follower.wait_for_claim(wait)
+        else:
+            probe.follow(wait, is_relay=True)
         return self._follower.check_next_request()
 
 

@@ -277,6 +277,11 @@ class Follower:
             return unexplained
         return []
 
+    def wait_for_claim(self, seconds: float) -> None:
+        """Let a claim that stops every tick grow old, since its time in a row cannot be moved."""
+        self._on_wait([_("que caduque una reserva (o libérela en `prepare`)")], seconds)
+        time.sleep(seconds)
+
     def is_refusal_temporary(self) -> bool:
         """Wait as long as for a rate limit, and return whether a request ends well then."""
         if self.system.tables.put.in_worker:
