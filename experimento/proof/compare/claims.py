@@ -45,6 +45,10 @@ class Write(NamedTuple):
         return bool(self.column) and not self.value
 
     @property
+    def is_update(self) -> bool:
+        return bool(self.row and self.row.before and self.column)
+
+    @property
     def is_removal(self) -> bool:
         return self.row.after is None if self.row else is_deletion(self.effect)
 

@@ -76,6 +76,9 @@ class Reference:
     def get_lowest_count(self, site: Site) -> int:
         return min(tally.count for tally in self.list_tallies(site))
 
+    def get_highest_count(self, site: Site) -> int:
+        return max(tally.count for tally in self.list_tallies(site)) if site in self.effects else 0
+
     def has_varying_count(self, site: Site) -> bool:
         return site in self.effects and len({tally.count for tally in self.list_tallies(site)}) > 1
 
@@ -128,14 +131,9 @@ class _Comparison:
 
     def _compare_rows(self) -> RowComparison:
         """Compare the observed rows. A new site counts as repeated, unless it has made up for a missing effect."""
-        usual_counts = {site: 0 for site in self._new_tallies if site.owner != RELAY}
-        for site in self._usual_sites:
-            usual_counts[site] = max(usual.count for usual in self._reference.list_tallies(site))
-        repeated_sites = {
-            site: usual_counts[site]
-            for site, tally in self._tallies.items()
-            if site in usual_counts and tally.count > usual_counts[site]
-        }
+        sites = [*self._usual_sites, *(site for site in self._new_tallies if site.owner != RELAY)]
+        usual_counts = {site: self._reference.get_highest_count(site) for site in self._tallies if site in sites}
+        repeated_sites = {site: count for site, count in usual_counts.items() if self._tallies[site].count > count}
         baselines = self._reference.recordings
         return RowComparison(baselines, self._recording, repeated_sites, with_web=WEB in self._disrupted)
 
@@ -186,9 +184,7 @@ class _Comparison:
         if deviation is Deviation.ALTERED:
             columns = ", ".join(finding.column for finding in own_findings)
             return self._describe(deviation, site, effect._replace(target=f"{table} ({columns})"))
-        usual_count = 0
-        if site not in self._new_tallies:
-            usual_count = max(usual.count for usual in self._reference.list_tallies(site))
+        usual_count = self._reference.get_highest_count(site)
         difference = self._describe(deviation, site, effect, *(counts or (tally.count, usual_count)))
         changed = tuple(dict.fromkeys(finding.name for finding in findings))
         return replace(difference, changed=changed if deviation is Deviation.REPEATED else (), doubt=doubt)
@@ -263,9 +259,8 @@ class _Comparison:
             tally = self._tallies.get(site)
             if tally is None or not _is_judged_by_calls(tally.effect):
                 continue
-            usual_tallies = self._reference.list_tallies(site)
-            expected = max(usual.count for usual in usual_tallies)
-            surplus = _count_surplus(tally, usual_tallies)
+            expected = self._reference.get_highest_count(site)
+            surplus = _count_surplus(tally, self._reference.list_tallies(site))
             if surplus == 0:  # a repeat wrote nothing new, but it may have restored an outdated value
                 if tally.count > expected and site in sites_with_wrong_value:
                     yield from self._judge_surplus(site, tally.effect, tally.count, expected)

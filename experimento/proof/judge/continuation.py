@@ -93,7 +93,7 @@ def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
     for stamp in analysis.claims.list_claim_stamps(usual_claims):
         is_routine = stamp.effect.site in idle_sites - retaken_sites
         is_on_task = is_routine or stamp.place in shared_places or analysis.evidence.later_failure
-        is_own_column = stamp.row and stamp.row.before and stamp_counts[stamp.name] == 1
+        is_own_column = stamp.is_update and stamp_counts[stamp.name] == 1
         if is_on_task or is_own_column:
             return True
     return False

@@ -7,7 +7,7 @@ from dataclasses import replace
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
-from experimento.proof.compare.claims import Claims
+from experimento.proof.compare.claims import Claims, list_column_writes
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.totals import is_split_total
 from experimento.proof.model.names import Guess
@@ -79,12 +79,8 @@ def _is_rescheduled(analysis: Analysis) -> bool:
     """A handler sets `retry_at = now + 15 min`. The next tick skips that row, but a later one will not."""
     if not (analysis.evidence.next_tick and analysis.own_missing):
         return False
-    rows = [row for record in analysis.handling.records for row in record.changes or ()]
-    return any(
-        Guess.RETRY_TIME.fits(column) and NULL not in value
-        for row in rows
-        for column, value in (row.after or {}).items()
-    )
+    writes = list_column_writes(*analysis.handling.records)
+    return any(Guess.RETRY_TIME.fits(write.column) and NULL not in write.value for write in writes)
 
 
 def _list_prevented_repeats(analysis: Analysis) -> Iterator[EffectDifference]:

@@ -340,10 +340,9 @@ def _read_column(row: RowChange, column: str) -> Value:
     return values.get(column, ())
 
 
-def _list_updated_columns(effects: Iterable[Effect]) -> set[tuple[str, str]]:
+def _list_updated_columns(effects: Iterable[Effect]) -> set[str]:
     """Return the table and the column of each update, apart from timestamps."""
-    rows = [row for effect in effects for row in effect.changes or () if row.before]
-    return {(row.table, column) for row in rows for column, value in (row.after or {}).items() if value}
+    return {write.name for write in list_column_writes(*effects) if write.is_update and not write.is_stamp}
 
 
 def _doubt_if_refunded(difference: EffectDifference, handling: Iterable[OwnedEffect]) -> EffectDifference:

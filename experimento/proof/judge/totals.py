@@ -71,7 +71,7 @@ def _is_written_by_resumed_run(site: Site, analysis: Analysis) -> bool:
         if operation.has_ended and operation.name == site.owner:
             calls_by_run[operation.run].update(effect.site for effect in operation.effects)
     writers = [calls for calls in calls_by_run.values() if calls[site.call]]
-    usual = Counter(effect.site for owner, effect in analysis.baselines[-1].effects if owner == site.owner)
+    usual = Counter(effect.site for effect in analysis.usual_own_effects)
     return len(calls_by_run) > 1 and bool(writers) and all(usual - calls for calls in writers)
 
 

@@ -8,7 +8,7 @@ from celery_accounting.effects.record import Operation
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
-from experimento.proof.judge.continuation import choose_claim_wait
+from experimento.proof.judge.continuation import Remainder, choose_claim_wait
 from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.row import NextTick, StaleLock
@@ -144,3 +144,18 @@ def test_a_lease_breaks_later_requests_only_if_it_outlasts_the_interval(lease, i
 def test_a_blocked_proof_waits_one_short_interval_for_a_dated_claim(claim, interval, wait):
     evidence, usual = make_trial([claim, MAIL, RELEASE], [claim], next_tick=NextTick(TASK, interval))
     assert choose_claim_wait(analyze(evidence, CRASH_POLICY, usual)) == wait
+
+
+@pytest.mark.parametrize(
+    ("expiry", "is_still_held", "needs_tick"),
+    [
+        (600, True, True),
+        (0, True, False),  # no tick ever gets past it
+        (600, False, True),  # the tick that it turned away deleted it
+        (60, False, False),  # it was gone before that tick
+    ],
+)
+def test_a_further_tick_follows_one_that_a_passing_lock_turned_away(expiry, is_still_held, needs_tick):
+    earlier = Remainder([call("redis", "SET lock", expiry=expiry)], has_work=True)
+    later = earlier if is_still_held else Remainder([], has_work=True)
+    assert later.needs_further_tick(earlier, 300) is needs_tick
