@@ -21,6 +21,7 @@ from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.diagnosis import assumptions, history
+from experimento.diagnosis.acceptance_text import write_table
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
 from experimento.diagnosis.findings_text import summarize_finding
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
@@ -86,7 +87,7 @@ def command(
     file = described.file
     folder, seen = find_diagnosis(source or _find_last_folder(out, file))
     echo(_("Hallazgos del diagnóstico {folder}.", folder=shorten_path(folder)))
-    findings = dict(enumerate(rank_findings(seen), start=1))
+    findings = _number_findings(seen, folder)
     try:
         judge = load_judge(folder, seen)
         chosen = None if takes_all else _choose_findings(findings, numbers, folder)
@@ -131,12 +132,23 @@ def _find_last_folder(out: Path, file: Path) -> Path:
     )
 
 
+def _number_findings(report: DiagnosisReport, folder: Path) -> dict[int, RankedFinding]:
+    """Return the findings by the numbers that the user saw. For an earlier release's order, read its page."""
+    findings = rank_findings(report)
+    if history.has_present_numbers(folder) or len(findings) == 1:
+        return dict(enumerate(findings, start=1))
+    by_tables = {frozenset(map(write_table, finding.offers)): finding for finding in findings}
+    offered = history.read_offered_tables(folder)
+    return {number: by_tables[tables] for tables, number in offered.items() if tables in by_tables}
+
+
 def _choose_findings(findings: Mapping[int, RankedFinding], numbers: set[int], folder: Path) -> list[RankedFinding]:
-    if not history.has_present_numbers(folder):
+    unknown = numbers - findings.keys()
+    if unknown and not history.has_present_numbers(folder):
         raise ConfigurationError(
             _("Una versión anterior numeró esos hallazgos de otro modo. Véalos de nuevo con «diagnose» o su --replay.")
         )
-    if unknown := numbers - findings.keys():
+    if unknown:
         raise click.UsageError(
             _("No existe el hallazgo {number}: ese diagnóstico tiene {n}.", number=min(unknown), n=len(findings))
         )

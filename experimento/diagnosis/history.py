@@ -1,6 +1,8 @@
 """Store diagnoses in the runs folder, and choose the earlier one to compare with."""
 
+import html
 import json
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from experimento.runs.validation import check_memory_for_models
 DOCUMENT = "diagnosis.json"
 PAGE = "diagnosis.html"
 JUNIT = "junit.xml"
+_OFFER = re.compile(r" ([0-9]{1,6}),[^<0-9]*(?:<[^<>]*>\s*)+(\[\[accept]][^<]*)")  # as release 1.6 wrote it
 _MAX_SIZE = 2**28  # bytes; the proof of a request with hundreds of effects takes several megabytes
 _REPORT = TypeAdapter(DiagnosisReport)
 
@@ -52,6 +55,12 @@ def find_last_seen(out: Path, file: Path) -> Path | None:
     times = {folder: report.time for folder, report in reports.items() if report.file == str(file.resolve())}
     times |= {path.parent: path.lstat().st_mtime for path in out.glob(f"*/{DOCUMENT}") if path.parent not in reports}
     return max(times, key=times.__getitem__, default=None)
+
+
+def read_offered_tables(folder: Path) -> dict[frozenset[str], int]:
+    """Return the number of each finding on a stored page, by the `[[accept]]` tables that the page offers for it."""
+    page = read_text(folder / PAGE, limit=_MAX_SIZE) if (folder / PAGE).exists() else ""
+    return {frozenset(html.unescape(tables).split("\n\n")): int(number) for number, tables in _OFFER.findall(page)}
 
 
 def has_present_numbers(folder: Path) -> bool:

@@ -16,7 +16,7 @@ from comun.errors import ConfigurationError
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.cli.accept import _print_findings, command
-from experimento.diagnosis import history
+from experimento.diagnosis import history, render
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.adoption import Adoption, collect_parts, plan_adoption
 from experimento.diagnosis.harms import list_harms
@@ -184,10 +184,22 @@ def test_bad_input_leaves_the_file_untouched(file, words, reason, why):
     assert file.read_bytes() == original
 
 
+def test_the_numbers_of_an_earlier_release_are_those_on_its_page(recording, file, monkeypatch):
+    findings = rank_findings(judge(recording))
+    monkeypatch.setattr(render, "rank_findings", lambda report: rank_findings(report)[::-1])
+    path = replay(recording)[2] / history.DOCUMENT
+    document = json.loads(path.read_text("utf-8"))
+    del document["suite_version"]
+    path.write_text(json.dumps(document))
+    assert accept(file, 1)[0] is Exit.MET
+    assert collect_parts(rank_findings(judge(recording))) == collect_parts(findings[:-1])
+
+
 def test_numbers_that_may_mean_other_findings_are_refused(recording, file, tmp_path):
     path = replay(recording)[2] / history.DOCUMENT
     document = json.loads(path.read_text("utf-8"))
     del document["suite_version"]
+    path.with_name(history.PAGE).unlink()
     for text, why in ((json.dumps(document), "de otro modo"), ("{", "legible")):
         path.write_text(text)
         with pytest.raises(ConfigurationError, match=why):
