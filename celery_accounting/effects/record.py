@@ -233,9 +233,9 @@ def compose(operation: Operation, *, version: int = 1) -> bytes:
 
     Release 1.4 of the suite silently skips any version but 1, so that is the default without observed rows.
     """
-    if version == VERSION:
-        return _encode_line([VERSION, *operation])
-    if any(effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)):
+    if version < 2 and any(
+        effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)
+    ):
         version = 2
     effects = [_drop_newer_fields(effect, version) for effect in operation.effects]
     uncommitted = operation.uncommitted and _drop_newer_fields(operation.uncommitted, version)
@@ -244,6 +244,8 @@ def compose(operation: Operation, *, version: int = 1) -> bytes:
 
 
 def _drop_newer_fields(effect: Effect, version: int) -> Sequence[object]:
+    if version == VERSION:
+        return effect if effect.payment_word else effect[:-1]  # the last field is optional
     if effect.changes:
         changes: Any = [change[:_VERSION_2_ROW_FIELDS] for change in effect.changes]
         effect = effect._replace(changes=changes)

@@ -69,13 +69,19 @@ LONGER_EXPIRY = Advice(
     N_("Suba o quite `expires`, o añada trabajadores para acortar la espera."),
     N_("Una tarea puede ejecutarse cuando ya nadie espera su resultado."),
 )
+OUTLAST_HOLD = Advice(
+    "outlast_hold",
+    N_("Haga que `expires` supere el plazo de visibilidad, o quítelo."),
+    LONGER_EXPIRY.price,
+)
 EXPIRED = Cause(
     "expired",
     N_("mensaje caducado"),
     "userguide/calling.html#calling-expiration",
-    [LONGER_EXPIRY],
+    [LONGER_EXPIRY, OUTLAST_HOLD],
     evidence={
         "expired": N_("El mensaje caducó (`expires`) antes de que un trabajador lo empezara."),
+        "expired_in_hold": N_("El mensaje vuelve a la cola tras {seconds}. Ya ha caducado, y Celery lo descarta."),
         "expired_silently": N_(
             "Ningún trabajador recibió el mensaje antes de que caducara (`expires`). RabbitMQ descarta esos mensajes "
             "sin avisar, así que también pudo perderse antes."

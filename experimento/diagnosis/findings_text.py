@@ -62,7 +62,7 @@ from experimento.proof.wording import (
 _MAX_NAMES = 2  # of tasks or effects in a finding's summary
 _MAX_TRIGGERS = 4
 _MAX_EFFECTS = 6  # that get a line each in a terminal
-_ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed")  # they quote the application's error
+_ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed", "expired_in_hold")  # they say why a task ended
 
 
 def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *, is_brief: bool) -> Document:

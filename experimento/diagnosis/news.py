@@ -12,7 +12,7 @@ from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisRepor
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.risk_text import label_texts, quote
 from experimento.output.document import Marked, Text, Tone
-from experimento.proof.model.harm import Harm
+from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, name_effect
 from experimento.proof.model.severity import Occasion, Severity
 
@@ -107,6 +107,8 @@ class _Search:
             peers = [peer for peer in present if peer.is_overlap == harm.is_overlap]
             if by_trigger:
                 peers = [peer for peer in peers if _includes_fault(peer.trigger, harm.trigger)]
+            if any(_confirms_doubt(peer, harm) for peer in peers):
+                return False
             keys = _identify_harm(harm)
             return self._has_tried(harm, lowest) and all(keys.isdisjoint(_identify_harm(peer)) for peer in peers)
 
@@ -163,6 +165,14 @@ def _identify_fault(point: CrashPoint) -> Hashable:
 def _includes_fault(point: CrashPoint, other: CrashPoint) -> bool:
     """If one refused call does a harm, so does a call that is refused every time. The reverse does not hold."""
     return _identify_fault(point) == _identify_fault(other) and (other.is_permanent or not point.is_permanent)
+
+
+def _confirms_doubt(harm: Harm, doubt: Harm) -> bool:
+    """Return whether a fault that was undecided now harms one of the same effects. That is no fix."""
+    if doubt.kind is not HarmKind.UNDECIDED or _identify_fault(harm.trigger) != _identify_fault(doubt.trigger):
+        return False
+    doubted = {name_effect(effect.kind, effect.target) for effect in doubt.effects}
+    return not doubted or any(name_effect(effect.kind, effect.target) in doubted for effect in harm.effects)
 
 
 def _identify_harm(harm: Harm) -> set[Hashable]:

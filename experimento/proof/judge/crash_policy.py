@@ -9,7 +9,7 @@ from experimento.account.outcomes import Ending, Outcome
 from experimento.causes import effects
 from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
-from experimento.causes.discarded import EXPIRED
+from experimento.causes.discarded import EXPIRED, OUTLAST_HOLD
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
 from experimento.causes.findings import Finding
@@ -128,7 +128,8 @@ def _explain_crashed_branch(crash: Crash, state: ComparedState, kind: HarmKind) 
     if kind is HarmKind.RAN_TWICE and not state.is_decided:
         return [Harm.blame(HarmKind.UNDECIDED, crash.point, UNCOUNTED_REPEAT.blame(Fact("uncounted")))]
     if kind is HarmKind.LOST and has_expired_in_hold(crash, state):
-        return [Harm.blame(kind, crash.point, EXPIRED.blame(Fact("expired")))]
+        expiry = EXPIRED.blame(Fact.of("expired_in_hold", seconds=crash.held), remedy=OUTLAST_HOLD)
+        return [Harm.blame(kind, crash.point, expiry)]
     if crash.task and kind in _CERTAIN:
         if case := find_crash_cause(_collect_facts(crash, state), Outcome(kind.finding_outcome)):
             return [Harm.blame(kind, crash.point, case)]

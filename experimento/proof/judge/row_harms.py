@@ -18,7 +18,7 @@ from experimento.proof.model.points import (
     RequestEffect,
 )
 from experimento.proof.model.row import CrashOutcome, CrashRow
-from experimento.proof.model.severity import Severity
+from experimento.proof.model.severity import Damage, Severity
 from experimento.proof.model.steps import CrashStep
 
 
@@ -82,6 +82,10 @@ def list_hidden_doubts(
     if not subjects or (row.point.is_supplementary and not row.needs_result):
         return []
     evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(subjects)))
+    # The row's rating may be that of a repeated payment, which does not make a doubtful child process one.
+    is_payment_explained = any(harm.is_repeat and harm.rating.damage is Damage.PAYMENT for harm in explaining)
+    if is_payment_explained and doubts and all(effect.kind is not EffectKind.HTTP for effect in doubts):
+        row = replace(row, doubt_rating=row.doubt_rating._replace(damage=Damage.UNKNOWN))
     return [_make_doubt(row, evidence, doubts)]
 
 

@@ -38,7 +38,7 @@ BUGS = {
     "inspire_drain_before_commit": Bug("bug.migrate_pushed_records", "stuck_after_error", "refused", other_findings=0),
     "kpi_hook_logs": Bug("bug.post_submission", "killed_child", "child_kill"),
     "lms_digest_emails": Bug("bug.send_digest", "not_idempotent", "worker_kill", other_findings=2),
-    "mailqueue_swallowed_failure": Bug("bug.deliver", "error_swallowed", "refused"),
+    "mailqueue_swallowed_failure": Bug("bug.deliver", "error_swallowed", "refused", other_findings=0),
     "metabrainz_webhook_queue": Bug("web", "error_swallowed", "refused_every_time", rank=2),
     "notify_pending_job": Bug("bug.start_due_jobs", "stuck_after_error", "refused_every_time"),
     "paperless_task_status": Bug("bug.consume", "killed_child", "child_kill"),

@@ -11,8 +11,10 @@ from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.assumptions import list_assumptions
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
+from experimento.diagnosis.render import render_text
 from experimento.diagnosis.replay import NeedsNewTrials
 from experimento.proof.judge.occasion import can_be_high, is_long_task
+from experimento.proof.judge.row_harms import list_hidden_doubts, list_row_harms
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.mechanism import Mechanism
@@ -103,6 +105,19 @@ def test_the_file_overrules_a_guess(effect, treatment, guessed, overruled):
     declared = declare(usual, treat_as={f"{effect.kind} {effect.target}": treatment})
     assert summarize(judge_trial(evidence, usual)) == f"effect_twice {guessed}"
     assert summarize(judge_trial(evidence, declared)) == f"effect_twice {overruled}"
+
+
+def test_a_doubt_beside_an_accepted_payment_is_rated_by_itself():
+    run = [call("process", "convert", line=7), call("http", "POST bank.test/charges")]
+    row = judge_trial(*make_trial(run, run * 2, Trial.TASK_ERROR))
+    harms = list_row_harms(row, ())
+    (doubt,) = list_hidden_doubts(row, harms, accepted=harms)
+    assert (row.doubt_rating.damage, doubt.rating.damage) == ("payment", "unknown")
+
+
+def test_a_doubt_that_is_now_demonstrated_is_not_fixed(tmp_path):
+    undecided, lost = (load_recording(f"races/lost-{name}_errback", tmp_path / name) for name in ("unseen", "idle"))
+    assert "Corregido" not in render_text(lost.replay(), undecided.replay())
 
 
 def test_a_counter_that_is_declared_work_is_not_excused():
