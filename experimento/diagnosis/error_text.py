@@ -201,7 +201,7 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
             continue
         line = _format_line(row.point.effect)
         note = describe_noted_error(row)
-        if row.error.outcome is ErrorOutcome.GAVE_UP and row.effects:  # one item, whatever the number of attempts
+        if row.error.outcome is ErrorOutcome.GAVE_UP and row.lacks_work:  # one item, whatever the number of attempts
             if row.error.left and not row.point.lets_effect_happen:
                 note += "; " + _("queda: {effect}", effect=_format_line(row.error.left[-1]))
             exhausted.setdefault(line, f"{line}: {note}")
@@ -225,10 +225,8 @@ def _collect_losing_exceptions(rows: Sequence[CrashRow]) -> dict[str, str]:
     """Return the exceptions to retry, for each note about work that one outside error loses."""
     names_by_note = defaultdict(set)
     for row in rows:
-        is_noted_loss = row.outcome is CrashOutcome.NOTED and row.point.loses_accepted_work(
-            lacks_effects=bool(row.effects)
-        )
-        if is_noted_loss and row.error and row.error.outcome is ErrorOutcome.FAILED:
+        is_lost = row.point.loses_accepted_work(lacks_effects=row.lacks_work)
+        if is_lost and row.outcome is CrashOutcome.NOTED and row.error and row.error.outcome is ErrorOutcome.FAILED:
             names_by_note[describe_noted_error(row)].add(row.error.exception or row.error.exception_name)
     return {note: format_task_names(sorted(names)) for note, names in names_by_note.items()}
 

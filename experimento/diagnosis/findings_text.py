@@ -203,7 +203,8 @@ class _FindingWriter:
         if not (harm := finding.main_harm):
             return ""
         left = list_earlier_effects(harm, self._report) if harm.is_loss and harm.is_in_code else []
-        for effects, is_left in ((finding.effects, False), (harm.left or left, True)):
+        is_work_lost = harm.rating.damage is Damage.LOSS  # what it left may then be the lock that stops the work
+        for effects, is_left in ((finding.effects, False), (() if is_work_lost else harm.left or left, True)):
             entries = list(dict.fromkeys(name_effect(effect.kind, effect.target) for effect in effects))
             if entries and set(entries) <= set(self._report.bookkeeping):
                 leftovers = _("Solo deja {effects}.", effects=clean(", ".join(entries), 400)) + " " if is_left else ""

@@ -24,7 +24,7 @@ def list_news(before: DiagnosisReport, report: DiagnosisReport, findings: Sequen
     """Return a line for each change. After an upgrade of the suite, add that its rules may explain them."""
     lines = list(_list_changed_findings(before, report, findings))
     if lines and before.suite_version != report.suite_version:
-        earlier, later = (side.suite_version or _("una versión anterior") for side in (before, report))
+        earlier, later = (side.suite_version or _("1.6.0 o anterior") for side in (before, report))
         caveat = _(
             "La suite cambió entre los dos diagnósticos ({earlier} → {later}). Lo nuevo o corregido puede deberse a "
             "sus reglas, y no a la aplicación.",

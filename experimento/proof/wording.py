@@ -207,7 +207,7 @@ def describe_noted_error(row: CrashRow) -> str:
     match row.error:
         case ErrorResult(ErrorOutcome.ENDLESS, attempts):
             return _("sigue reintentando tras {n} intentos", n=count(attempts))
-        case ErrorResult(ErrorOutcome.GAVE_UP, attempts) if row.effects:
+        case ErrorResult(ErrorOutcome.GAVE_UP, attempts) if row.lacks_work:
             return ngettext("se rinde tras {n} intento", "se rinde tras {n} intentos", attempts, n=count(attempts))
         case ErrorResult(ErrorOutcome.LOCKED):
             return _("el trabajo queda hecho, pero su bloqueo no se libera")
@@ -230,11 +230,9 @@ def describe_failed_handler(error: ErrorResult) -> str:
 
 
 def _describe_visible_failure(row: CrashRow) -> str:
-    if not row.effects and row.point.effect and row.point.effect.kind is EffectKind.PROCESS:  # its work is unseen
-        return _("un solo error pierde este trabajo; nada lo reintenta")
-    if not row.effects and not row.point.lets_effect_happen:
+    if not row.lacks_work and not row.point.lets_effect_happen:
         return _("informa de un fallo, pero al final no falta nada")
-    if not row.effects:
+    if not row.lacks_work:
         return _("informa de un fallo, aunque todos sus efectos ocurrieron")
     if row.point.trial.hits_web:
         return _("el cliente recibe un error, y el trabajo no se hace")

@@ -202,6 +202,12 @@ class CrashRow:
         return self.outcome is CrashOutcome.ONCE and not has_remark
 
     @property
+    def lacks_work(self) -> bool:
+        """Whether a noted error left work undone. That of a child process is unseen, so no effect is missing."""
+        failed = self.point.effect
+        return bool(self.effects) or (failed is not None and failed.kind is EffectKind.PROCESS)
+
+    @property
     def is_handled_well(self) -> bool:
         """Whether its note only describes correct behaviour.
 

@@ -145,7 +145,7 @@ def test_a_terminal_leaves_notes_on_correct_behaviour_to_the_page(task, outcome,
     assert "Nota · " in re.sub("<.*?>", "", render.render_page(diagnosis, None))
 
 
-@pytest.mark.parametrize(("earlier", "named"), [("2.0", []), ("1.9", ["1.9"]), ("", ["una versión anterior"])])
+@pytest.mark.parametrize(("earlier", "named"), [("2.0", []), ("1.9", ["1.9"]), ("", ["1.6.0 o anterior"])])
 def test_the_news_say_when_the_suite_has_changed(earlier, named):
     before = judge_errors([RECOVERED], suite_version=earlier)
     text = flatten(judge_errors([RETRIED_CHARGE], suite_version="2.0"), before)

@@ -20,6 +20,7 @@ from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.names import Guess
 from experimento.proof.shared_trials import is_claim_standing, plan_shared_deploys
+from experimento.proof.wording import describe_noted_error
 from experimento.system.schema import Application
 from tests.support.recordings import list_recordings, load_recording
 from tests.support.trials import TASK, call, insert, make_trial, update
@@ -67,10 +68,11 @@ def fail_repeatedly(evidence, fault, attempts, *, then_passes):
     return replace(evidence, crash=replace(evidence.crash, point=point), fault_log=log)
 
 
-def test_exhausted_retries_stay_a_note():
-    evidence, usual = make_trial([MAIL], [], Trial.TASK_ERROR, failure="OSError")
-    evidence = fail_repeatedly(evidence, Fault.REFUSED, 4, then_passes=False)
-    assert summarize(judge_trial(evidence, declare(usual, lost_work="high"))) == "noted"
+@pytest.mark.parametrize("effect", [MAIL, call("process", "convert", extra_faults=(Fault.REFUSED,))])
+def test_exhausted_retries_stay_a_note(effect):
+    evidence, usual = make_trial([effect], [], Trial.TASK_ERROR, failure="OSError")
+    row = judge_trial(fail_repeatedly(evidence, Fault.REFUSED, 4, then_passes=False), declare(usual, lost_work="high"))
+    assert (summarize(row), describe_noted_error(row)) == ("noted", "se rinde tras 4 intentos")
 
 
 @pytest.mark.parametrize(
