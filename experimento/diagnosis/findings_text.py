@@ -139,6 +139,7 @@ class _FindingWriter:
         parts = [
             *map(format_difference, effects),
             *occasions,
+            *(explain_risk(risk) for risk in finding.risks if risk.diagnosis is Diagnosis.IGNORED_SETTING),
             _explain_rating(finding.rating),
             self._suggest_ignoring(finding),
         ]

@@ -147,6 +147,9 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
         verdict = _find_verdict(harm, verdicts, report)
         outcome = "" if verdict.diagnosis.cause.is_observed else coverage.choose_offered_outcome(harm)
         keys = list_code_keys(harm, harms, outcome) if outcome else {_identify_setting(verdict)}
+        # One task's doubt must not be accepted with another's. A stored diagnosis of release 1.6 keeps its findings.
+        if harm.kind is HarmKind.UNDECIDED and harm.is_error and report.suite_version:
+            keys = {(key, harm.task) for key in keys}
         pieces.append(_Piece(verdict, harm, keys | list_lock_keys(harm)))
 
     for verdict in verdicts:

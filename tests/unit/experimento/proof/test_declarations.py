@@ -122,6 +122,14 @@ def test_a_doubt_that_is_now_demonstrated_is_not_fixed(tmp_path):
     assert "Corregido" not in render_text(lost.replay(), undecided.replay())
 
 
+def test_the_doubts_of_two_tasks_are_two_findings(tmp_path):
+    report = load_recording("races/lost-unseen_errback", tmp_path).replay()
+    row = next(row for row in report.crashes if row.is_undecided)
+    other = replace(row, point=replace(row.point, task="other"), diagnoses=())
+    assert len(rank_findings(report)) == 1
+    assert len(rank_findings(apply_acceptances(replace(report, crashes=(*report.crashes, other))))) == 2
+
+
 def test_a_counter_that_is_declared_work_is_not_excused():
     first, second = (update("exams", "attempts", number, number + 1, line=9) for number in (0, 1))
     evidence, usual = make_trial([first, MAIL], [first, second, MAIL], Trial.TASK_ERROR)
