@@ -3,6 +3,7 @@
 import re
 import shutil
 import subprocess
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -39,9 +40,20 @@ def start_and_diagnose(page: Page) -> Output:
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
     assert "errors = true" in page.project.read("shop/experiment.toml")
     page.run(" check ").keep(("^(El archivo funciona|The file works)", None))
+    settle_durations(page)
     diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep(HEADLINE)
     assert page.block("task_acks_late") in diagnosis.text
     return diagnosis
+
+
+def settle_durations(page: Page) -> None:
+    """Correct the lists of tasks as the page says. On a busy machine, `init` may time a brief task as long."""
+    file = page.directory / "shop" / "experiment.toml"
+    app = tomllib.loads(file.read_text())["app"]
+    lists = page.block("brief_tasks")
+    assert app["lost_work"] == "high"
+    assert sorted(app["long_tasks"] + app["brief_tasks"]) == tomllib.loads(lists)["brief_tasks"]
+    file.write_text(re.sub(r"(?m)^long_tasks = .*\nbrief_tasks = .*\n", lists, file.read_text()))
 
 
 @pytest.mark.timeout(3_600)
