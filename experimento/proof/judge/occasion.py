@@ -1,5 +1,6 @@
 """Say how ordinary a fault is. Only the requests without a fault decide that, so it is known before the trial."""
 
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -14,7 +15,7 @@ from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import measure_stretches
 from experimento.proof.model.declarations import LONG_RUN
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival, name_effect
-from experimento.proof.model.recording import WEB, OwnedEffect, list_effects
+from experimento.proof.model.recording import WEB, OwnedEffect, Owner, list_effects
 from experimento.proof.model.severity import Occasion, Severity
 from experimento.proof.model.steps import CrashStep
 
@@ -142,14 +143,35 @@ def measure_task(task: str, usual: UsualRequest) -> float:
 
 
 def list_payments(usual: UsualRequest) -> Iterator[Payment]:
-    """Yield a request's payments. The paying code's own next write records one, or else that of a later task."""
+    """Yield a request's payments. The paying code's next write records one, or else that of a task in its lineage."""
     effects = [owned for owned in usual.reference.recordings[-1].effects if _is_work(owned.effect, usual)]
     for position, call in enumerate(effects):
         if name_effect(call.effect.kind, call.effect.target) in usual.payments:
             writes = [later for later in effects[position + 1 :] if _may_store(later.effect)]
             writes = [write for write in writes if write.effect.action is not Action.REMOVE]  # such as a lock's release
-            own_writes = [write for write in writes if write.owner == call.owner]
-            yield Payment(call, next(iter(own_writes or writes), None))
+            lineage = _list_lineage(call.owner, usual)
+            yield Payment(call, next((write for owner in lineage for write in writes if write.owner == owner), None))
+
+
+def _list_lineage(first: Owner, usual: UsualRequest) -> list[Owner]:
+    """Return a task or the web server, and then the tasks that follow from it, the nearest first.
+
+    A task that merely runs later is not among them. A chord's body follows from every member, whichever ends last.
+    """
+    successors: dict[Owner, set[str]] = defaultdict(set)
+    publications = [
+        owned for owned in usual.reference.recordings[-1].effects if owned.effect.kind is EffectKind.PUBLISH
+    ]
+    for owner, effect in publications:
+        successors[owner].add(effect.target)
+    canvas_steps = {owner: effect.target for owner, effect in publications if not effect.where}
+    members = {event.name for event in usual.last.observation.events if event.kind == Kind.EXPECTS}
+    for member in members.difference(canvas_steps):  # another member published its successor
+        successors[member].update(canvas_steps.values())
+    lineage = [first]
+    for owner in lineage:
+        lineage += sorted(successors[owner].difference(lineage))
+    return lineage
 
 
 def _may_store(effect: Effect) -> bool:
@@ -161,17 +183,9 @@ def is_near_payment(point: CrashPoint, usual: UsualRequest | None) -> bool:
     if usual is None:
         return False
     victim = WEB if point.trial.hits_web else point.task
-    effects = usual.reference.recordings[-1].effects
-    for call, record in list_payments(usual):
-        if victim == call.owner or (record and victim == record.owner):
-            return True
-        owners = {call.owner, (record or call).owner}
-        for owner, effect in reversed(effects):
-            if effect.kind is EffectKind.PUBLISH and effect.target in owners:
-                owners.add(owner)
-        if victim in owners and (point.fault or (point.step.has_begun and victim is not WEB)):
-            return True
-    return False
+    may_publish_twice = point.fault or (point.step.has_begun and victim is not WEB)
+    exposed = _list_lineage(victim, usual) if may_publish_twice else [victim]
+    return any(owned and owned.owner in exposed for payment in list_payments(usual) for owned in payment)
 
 
 def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequest) -> Occasion:

@@ -23,6 +23,7 @@ from experimento.proof.model.steps import CrashStep
 
 
 def list_row_harms(row: CrashRow, request_effects: Sequence[RequestEffect]) -> list[Harm]:
+    """Return the harms of a row that are not accepted, each with that row and the effect at which its fault came."""
     if all("effects" in document for document in row.diagnoses):
         harms = [Harm.from_document(document, row) for document in row.diagnoses]
     else:

@@ -298,3 +298,18 @@ def test_a_reserved_message_that_can_expire_is_crashed_however_brief_its_task():
     assert not can_be_high(point, make_usual(baseline))
     baseline.observation.events.append(baseline.observation.events[0]._replace(kind="expires"))
     assert can_be_high(point, make_usual(baseline))
+
+
+@pytest.mark.parametrize("link", ["none", "publication", "chord"])
+def test_only_a_task_that_follows_from_a_payment_records_it(link):
+    observation = time_run(CHARGE, *[PUBLICATION] * (link == "publication")).observation
+    observation.own_tasks["id"] = "next"
+    observation.operations.append(Operation("p", 9, 10**6, True, [ROW], "id", "next"))
+    if link == "chord":
+        observation.events.append(observation.events[0]._replace(kind="expects"))
+        observation.own_tasks["last"] = "member"
+        observation.operations.append(
+            Operation("p", 8, 10**5, True, [PUBLICATION._replace(stack=())], "last", "member")
+        )
+    usual = UsualRequest([Baseline(observation, frozenset())], frozenset([TASK, "next"]))
+    assert can_be_high(replace(make_point(ROW), task="next"), usual) is (link != "none")
