@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import threading
 import time
 from collections.abc import Mapping
@@ -21,7 +22,6 @@ from pathlib import Path
 from typing import Any
 
 from celery_accounting import identity, pause
-from celery_accounting.effects.names import is_duplicate_error
 from celery_accounting.event import _StrEnum
 from celery_accounting.schedule import read_entries
 from celery_accounting.settings import records_effects
@@ -30,6 +30,7 @@ TICK = "tick"  # it names files, as the steps of a pause do
 _POLL = 0.02  # seconds
 _FORK_WAIT = 10.0  # seconds; a publication may itself be waiting for a task
 _IDLE_POLL = 0.25  # seconds, outside a proof
+_REFUSAL = re.compile("Already|Duplicate|Lock")  # celery-once: `AlreadyQueued`; celery-singleton: `DuplicateTaskError`
 
 _was_sent: ContextVar[bool] = ContextVar("was_sent", default=False)
 
@@ -111,7 +112,7 @@ class Ticks:
                 _publish_tick(app, request)
         except Exception as exc:  # noqa: BLE001 - the suite reports it
             error = type(exc).__name__  # its text may quote the arguments
-            if not is_duplicate_error(error):
+            if not _REFUSAL.search(error):
                 outcome = TickOutcome.FAILED
         if _was_sent.get():
             outcome = TickOutcome.PUBLISHED

@@ -1,4 +1,4 @@
-"""All that the agent guesses from the application's names and words, in English or Spanish.
+"""All that the recorder of effects guesses from the application's names and words, in English or Spanish.
 
 The suite makes its own guesses from the records. These need what no record holds, such as a value or an unmasked URL.
 """
@@ -24,7 +24,6 @@ _AWS_READ = re.compile(
 _WRAPPED_NAMES = frozenset(("f", "fn", "fun", "func", "function", "view", "view_func", "wrapped"))
 _ADAPTER_NAME = re.compile(r"(?:^|_)(?:wrap|wrapper|wrapped|inner|decorated|decorator|middleware)(?:_|$)")
 _SETTINGS = re.compile(r"(?:^|[._])(?:settings|config|conf|constants)(?:$|[._])")
-_REFUSAL = re.compile("Already|Duplicate|Lock")
 
 # The patterns below search a name's words, in lower case and joined by spaces.
 _HEADED_BY_TIME = re.compile(
@@ -136,11 +135,6 @@ def has_wrapped_function(variables: Iterable[str]) -> bool:
 def is_settings_module(name: str) -> bool:
     """Return whether a module is named like one of settings: `shop.config.production`."""
     return bool(_SETTINGS.search(name))
-
-
-def is_duplicate_error(class_name: str) -> bool:
-    """Return whether an exception refuses a second copy of a task: `AlreadyQueued` or `DuplicateTaskError`."""
-    return bool(_REFUSAL.search(class_name))
 
 
 def list_failure_words(text: str) -> list[str]:
