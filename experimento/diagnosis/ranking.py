@@ -142,13 +142,14 @@ def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
     verdicts = select_reported_verdicts(report)
     coverage = Coverage(report)
     harms = separate_harms(map(coverage.drop_accepted_repeats, list_harms(report)))
+    error_doubts = {(harm.task, harm.cause) for harm in harms if harm.kind is HarmKind.UNDECIDED and harm.is_error}
     pieces = []
     for harm in harms:
         verdict = _find_verdict(harm, verdicts, report)
         outcome = "" if verdict.diagnosis.cause.is_observed else coverage.choose_offered_outcome(harm)
         keys = list_code_keys(harm, harms, outcome) if outcome else {_identify_setting(verdict)}
         # One task's doubt must not be accepted with another's. A stored diagnosis of release 1.6 keeps its findings.
-        if harm.kind is HarmKind.UNDECIDED and harm.is_error and report.suite_version:
+        if harm.kind is HarmKind.UNDECIDED and (harm.task, harm.cause) in error_doubts and report.suite_version:
             keys = {(key, harm.task) for key in keys}
         pieces.append(_Piece(verdict, harm, keys | list_lock_keys(harm)))
 

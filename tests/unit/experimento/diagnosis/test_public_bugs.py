@@ -45,7 +45,7 @@ BUGS = {
     "revel_payout_statements": Bug("bug.pay_referrers", "stuck_after_error", "refused", rank=2, other_findings=4),
     "sentry_weekly_report_repeats": Bug("bug.deliver_mail", "not_idempotent", "worker_kill", other_findings=3),
     "turnout_welcome_sms": Bug("bug.welcome", "stuck_after_error", "refused", other_findings=2),
-    "ureport_poll_lock": Bug("bug.pull_archives", "stale_lock", "child_kill", other_findings=3),
+    "ureport_poll_lock": Bug("bug.pull_archives", "stale_lock", "child_kill", other_findings=4),
 }
 
 
