@@ -3,7 +3,7 @@
 # `docker compose run --rm load` runs a load test and accounts for every request; its report is on the panel.
 # `docker compose --profile metrics up` adds Prometheus, and Grafana at http://127.0.0.1:3000/.
 # `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` switch the broker to RabbitMQ.
-# Settings and alert channels go in suite.env, and deploy/compose.targets.yaml adds named targets (docs/service.md).
+# Settings and alert channels go in suite.env, and deploy/compose.targets.yaml adds named targets (docs/operations.md).
 name: experimento
 
 x-part: &part

@@ -1,4 +1,4 @@
-# Adds named targets to compose.yaml (docs/service.md). From the project's root:
+# Adds named targets to compose.yaml (docs/operations.md). From the project's root:
 #   TARGETS=targets.toml docker compose -f compose.yaml -f deploy/compose.targets.yaml up
 # The file must be readable by user 10001. Its ${VARIABLES} go in targets.env, next to compose.yaml.
 x-targets: &targets

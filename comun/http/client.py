@@ -1,4 +1,4 @@
-"""The HTTP client of the load generator, URL witnesses and the HTTP receptor; docs/http-client.md gives its limits."""
+"""The HTTP client of the load generator, URL witnesses and the HTTP receptor; docs/inputs.md gives its limits."""
 
 import asyncio
 import re

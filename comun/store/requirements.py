@@ -100,7 +100,7 @@ def _check_server(url: str, *, is_broker: bool, replicas: int, timeout: float) -
     if causes := _describe_refusals(refusals):
         raise ConfigurationError(
             _(
-                "el Redis de {url} no sirve para la suite: {causes}. Requisitos: docs/es/managed-redis.md",
+                "el Redis de {url} no sirve para la suite: {causes}. Requisitos: docs/es/operations.md",
                 url=mask_url(url),
                 causes="; ".join(causes),
             )

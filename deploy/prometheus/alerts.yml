@@ -1,7 +1,7 @@
 # Alerts on what users notice: the error budget of the requirement (MONITOR_TARGET of requests accepted and answered in time).
 # Burn rates and windows: Google, The Site Reliability Workbook, chapter 5, table 5-8: a page at 2 % of a month's
 # budget in an hour (14.4 times) or 5 % in six hours (6 times), a ticket at 10 % in three days (once).
-# docs/monitoring.md says what to do about each.
+# docs/alerts.md says what to do about each.
 groups:
   - name: suite-availability
     rules:

@@ -11,7 +11,7 @@ LOCK_BEFORE_CHECK = Advice(
         "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo que dure hasta "
         "después del commit, y compruebe luego si está hecho: lo leído antes del bloqueo ya no vale. O reclámelo con "
         "un `UPDATE` condicional, y siga solo si cambió una fila; si el trabajo falla, deshaga ese cambio "
-        "(docs/es/periodic-tasks.md)."
+        "(docs/es/diagnose.md)."
     ),
     N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
 )
@@ -41,7 +41,7 @@ CHECK_UNSEEN_DATA = Advice(
     "check_unseen_data",
     N_(
         "El agente no ve qué hicieron ahí las dos ejecuciones. Solo lee el SQL que pasa por Django, SQLAlchemy o "
-        "`sqlite3` (docs/es/effects.md). Revise los datos que dejó la prueba y, si están bien, use `accept`."
+        "`sqlite3` (docs/es/crash-proof-rules.md). Revise los datos que dejó la prueba y, si están bien, use `accept`."
     ),
     N_("La prueba no verá una carrera nueva en esas líneas."),
 )

@@ -1,4 +1,4 @@
-"""`python -m experimento check` with a targets file: try each target once (docs/check.md)."""
+"""`python -m experimento check` with a targets file: try each target once (docs/targets.md)."""
 
 import difflib
 from collections.abc import Mapping, Sequence

@@ -16,7 +16,7 @@ WEAK_BASELINES = {  # with `--severity high`, these are notes
     "no_work": N_(
         "No hubo efectos en {tasks}, así que no se provocó ningún fallo. `[put] prepare` debe crear en cada petición "
         "algo que la tarea procese, como una fila con la antigüedad necesaria. Compruebe también que no queda tomado "
-        "ningún bloqueo. Los resultados del propio Celery no cuentan como efectos (docs/es/effects.md)."
+        "ningún bloqueo. Los resultados del propio Celery no cuentan como efectos (docs/es/crash-proof-rules.md)."
     ),
     "idle_tasks": N_(
         "Ninguna tarea tuvo efectos ({tasks}), así que no se probó su trabajo. Envíe una petición que les dé algo que "

@@ -249,7 +249,7 @@ def describe_missing_monitor(file: object) -> str:
     """Return the error message for an experiment file without `[monitor]`."""
     return _(
         "Para medir la detección, {file} necesita una tabla [monitor] con log, command, url o target "
-        "(docs/es/detection.md).",
+        "(docs/es/faults.md).",
         file=file,
     )
 

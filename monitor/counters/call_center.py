@@ -1,7 +1,7 @@
 """The Redis adapter for the call center's counters, latency sketches and lists of recent checks.
 
 `count_accepted` and `count_ended` build the counting commands for `Tally`; the dashboard reads the counters.
-Memory use is bounded at any load (see docs/storage.md).
+Memory use is bounded at any load (see docs/operations.md).
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence

@@ -29,7 +29,7 @@ LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 
 
 class StoreCollector(Collector):
-    """Reads a snapshot on each scrape. Every label has a small, fixed set of values (see docs/monitoring.md)."""
+    """Reads a snapshot on each scrape. Every label has a small, fixed set of values (see docs/alerts.md)."""
 
     def __init__(self, read: Read, target: float, deadline: float) -> None:
         self._read = read

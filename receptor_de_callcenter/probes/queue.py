@@ -1,4 +1,4 @@
-"""The probe of another application's Celery queue (docs/queues.md).
+"""The probe of another application's Celery queue (docs/targets.md).
 
 One probe task at a time travels through the queue, and may outlast many checks. Its state is in the suite's store,
 so every receptor continues where another, or an earlier one, left off.

@@ -1,4 +1,4 @@
-"""Check Celery queues once, without the suite's store (docs/check.md).
+"""Check Celery queues once, without the suite's store (docs/targets.md).
 
 A probe task is sent only into an empty queue, so repeated calls cannot pile probes up. One call cannot see a wait of
 `max_wait`, so a queue that is not served leaves a small file, from which the next call continues.

@@ -79,7 +79,7 @@ def test_compose_passes_the_variables_of_its_files_to_the_containers(tmp_path):
     example = (ROOT / "deploy" / "suite.env.example").read_text().replace("#ALERT", "ALERT")
     (tmp_path / "suite.env").write_text(example.replace("PASSWORD", "pa$word") + "MONITOR_PORT=8080\n")
     (tmp_path / "targets.env").write_text("API_TOKEN=secret\n")
-    (dot_env,) = re.findall(r"(?m)^COMPOSE_FILE=.*\n.*\n", (ROOT / "docs" / "service.md").read_text())
+    (dot_env,) = re.findall(r"(?m)^COMPOSE_FILE=.*\n.*\n", (ROOT / "docs" / "operations.md").read_text())
     (tmp_path / ".env").write_text(dot_env)
 
     services = composed(folder=tmp_path)

@@ -77,7 +77,7 @@ def test_an_api_that_refuses_every_request_still_counts_as_ready(project: Projec
 
 
 def test_the_documented_extra_worker_and_inspect_find_the_running_broker(project: Project) -> None:
-    (command,) = re.findall(r"^celery -A .* worker .*$", (ROOT / "docs/receptor.md").read_text(), re.MULTILINE)
+    (command,) = re.findall(r"^celery -A .* worker .*$", (ROOT / "docs/extending.md").read_text(), re.MULTILINE)
     worker = project.start("extra", command)
     project.wait_for(" ready.", "extra")
     wait_until(lambda: f"callcenter {worker.pid}" in project.run("COLUMNS=120 python -m experimento status").stdout, 20)

@@ -15,7 +15,7 @@ from tests.support.packaging import user_environment
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 
-PAGE = (ROOT / "docs" / "managed-redis.md").read_text()
+PAGE = (ROOT / "docs" / "operations.md").read_text()
 DOCUMENTED = re.search(r"ACL SETUSER suite on >PASSWORD ([^`]+)", PAGE)[1].split()
 
 

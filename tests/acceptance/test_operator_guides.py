@@ -39,7 +39,7 @@ def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     assert page.project.terminals["up"].wait(60) == 0
 
 
-@pytest.mark.page("alerts", ports=[8001, 8025])
+@pytest.mark.page("alerts", sections=["Get an alert when a target goes down"], ports=[8001, 8025])
 def test_a_target_that_goes_down_and_recovers_sends_two_mails(page: Page) -> None:
     page.save("inbox.py", "class Inbox")
     page.skip("pip install aiosmtpd")
@@ -56,7 +56,7 @@ def test_a_target_that_goes_down_and_recovers_sends_two_mails(page: Page) -> Non
     page.run("alerts.jsonl", until='"status": "unavailable"')
 
 
-@pytest.mark.page("monitoring", ports=[8001])
+@pytest.mark.page("alerts", sections=["Read a target's state, incidents and metrics"], ports=[8001])
 def test_the_api_and_the_metrics_show_an_open_incident(page: Page) -> None:
     page.save("targets.toml", "[[target]]")
     page.start("up --targets", READY).keep(PANEL)
@@ -64,7 +64,7 @@ def test_the_api_and_the_metrics_show_an_open_incident(page: Page) -> None:
     page.run("/metrics", until='suite_target_up{target="site"} 0')
 
 
-@pytest.mark.page("targets", ports=[8001])
+@pytest.mark.page("targets", sections=["Watch services and scheduled jobs"], ports=[8001])
 def test_a_failed_condition_and_a_failed_job_are_named(page: Page) -> None:
     page.run("mkdir site")
     page.start("http.server", "Serving", terminal="site").keep("Serving")
@@ -81,16 +81,16 @@ def test_a_failed_condition_and_a_failed_job_are_named(page: Page) -> None:
     assert page.run("maintenance stop").has("mantenimiento terminado|maintenance ended")
 
 
-@pytest.mark.page("operations")
+@pytest.mark.page("operations", sections=["Operate a running suite"])
 def test_the_operator_restarts_a_process_and_stops_the_suite(page: Page) -> None:
     started = page.start("experimento up", READY).keep(PANEL)
-    page.copy(started, "installing", "make run")  # which executes `up` once it has installed the dependencies
+    page.copy(started, "operations", "make run")  # which executes `up` once it has installed the dependencies
     page.run("restart")
     assert page.run("status").has("platform")
     assert page.run("stop").has("LOGS_MAX_SIZE")
 
 
-@pytest.mark.page("deployment")
+@pytest.mark.page("operations", sections=["Deployment"])
 def test_a_check_passes_through_two_machines(page: Page, tmp_path: Path) -> None:
     with redis_server(tmp_path) as port:
         page.replacements["10.0.0.5:6379"] = f"127.0.0.1:{port}"
@@ -103,7 +103,7 @@ def test_a_check_passes_through_two_machines(page: Page, tmp_path: Path) -> None
         page.project.stop()
 
 
-@pytest.mark.page("managed-redis")
+@pytest.mark.page("operations", sections=["Managed Redis"])
 def test_up_names_the_permission_that_is_missing(page: Page, tmp_path: Path) -> None:
     with redis_server(tmp_path) as port, redis.Redis(port=port) as admin:
         admin.execute_command("ACL SETUSER suite on >PASSWORD ~* &* +@all -@dangerous")
@@ -119,7 +119,7 @@ def test_the_documented_python_probe_is_available(page: Page) -> None:
     page.run("check", until="✓ disk")
 
 
-@pytest.mark.page("check", ports=[8001, 11211])
+@pytest.mark.page("targets", sections=["Check targets without the suite"], ports=[8001, 11211])
 def test_check_tries_a_site_a_port_and_a_queue_once(page: Page, tmp_path: Path) -> None:
     with redis_server(tmp_path) as port:
         page.project.env["APP_BROKER_URL"] = broker = f"redis://127.0.0.1:{port}/0"

@@ -190,7 +190,7 @@ def test_one_slot_is_missing_evidence(tmp_path):
     assert "`--concurrency 2`" in races.output
 
 
-@pytest.mark.page("periodic-tasks", ports=[6379])
+@pytest.mark.page("diagnose", sections=["A periodic task, and two runs at once"], ports=[6379])
 def test_the_guides_reminder_is_sent_twice_until_it_is_claimed(page):
     def count_most_copies():
         mails = page.directory / "mails.txt"

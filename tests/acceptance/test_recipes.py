@@ -72,7 +72,7 @@ def host(tmp_path):
         yield Host(tmp_path, world)
 
 
-@pytest.mark.parametrize(("page", "word"), [("check.md", "available"), ("es/check.md", "disponible")])
+@pytest.mark.parametrize(("page", "word"), [("targets.md", "available"), ("es/targets.md", "disponible")])
 def test_the_plugin_and_the_probe_speak_the_language_of_their_page(host, page, word):
     text = (ROOT / "docs" / page).read_text()
     host.file.write_text(host.world.describe("emails"))
@@ -83,7 +83,7 @@ def test_the_plugin_and_the_probe_speak_the_language_of_their_page(host, page, w
     assert host.run(f"{plugin} --colour").returncode == 3
 
 
-@pytest.mark.parametrize("page", ["service.md", "es/service.md"])
+@pytest.mark.parametrize("page", ["operations.md", "es/operations.md"])
 def test_the_alias_has_the_user_folder_and_variables_of_the_unit(page):
     properties = re.findall(r" -p (\w+=\S+)", (ROOT / "docs" / page).read_text())
     assert set(properties) == set(

@@ -36,7 +36,7 @@ def read_verdicts(page: Page) -> dict[str, str]:
 
 
 @pytest.mark.timeout(1_500)  # writing the page takes two runs of up to 72 crashes
-@pytest.mark.page("tutorial-student", ports=[5200])
+@pytest.mark.page("tutorial-student", sections=["Tutorial: prove detection and masking"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> None:
     if not page.is_written:
@@ -65,7 +65,7 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> No
     page.run("experimento stop").keep()
 
 
-@pytest.mark.page("detection", ports=[5200])
+@pytest.mark.page("faults", sections=["Detection and masking"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     if not page.is_written:
@@ -80,7 +80,7 @@ def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     page.run("replicas.py stop")
 
 
-@pytest.mark.page("faults")
+@pytest.mark.page("faults", sections=["Fault injection"])
 def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
     if not page.is_written:
         page.replacements["platform-kill"] = "platform-kill --duration 10s --threads 10"
@@ -88,7 +88,7 @@ def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
     assert output.has("lost==0: .* Tabla: runs/|Table: runs/")
 
 
-@pytest.mark.page("receptor")
+@pytest.mark.page("extending", sections=["Configuring the receptor"])
 def test_the_receptor_is_replaced_while_the_suite_runs(page: Page) -> None:
     page.start("make run", "Todo listo|Ready after", instead="python -m experimento up").keep()
     page.run("receptor set")

@@ -65,7 +65,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
     assert losses.has("(Reinicios|Restarts): 1")
     assert not losses.has("Reiniciando|Restarting")
-    page.copy(losses, "crash-proof").keep(SUMMARY, FIRST_FINDING)
+    page.copy(losses, "diagnose").keep(SUMMARY, FIRST_FINDING)
     assert page.run(" accept ").has("store.ship")
     fix_the_charge(page)
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")

@@ -12,6 +12,9 @@ A page's `console` blocks hold `$ command` lines, each followed by its output. I
 A test names a command by any part of it, and gets the first such command that has not run yet. The test fails unless
 it runs or skips every command. Patterns are regular expressions, so `Spanish|English` serves both languages.
 
+Several tests can share a page. With `sections=["Managed Redis"]` in its mark, a test sees only the commands and blocks
+below those English headings, or below the headings at the same positions in the Spanish page.
+
 Normally the test runs in Spanish and writes nothing. `pytest --write-docs [--pages NAME,…]`, which `make docs` calls,
 runs it once per language. If it passes, each command's output replaces the lines below that command.
 """
@@ -30,7 +33,7 @@ import subprocess
 import sys
 import tempfile
 import termios
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -45,6 +48,7 @@ SHOWN_FOLDER = "/home/you/suite"
 MONITOR_PORT = 5000
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)  # and the output below it
+_HEADING_OR_BLOCK = re.compile(r"^(#+) ([^\n]*)|^```.*?^```$", re.MULTILINE | re.DOTALL)
 _ESCAPE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]")
 _PRINT_STATE = "import json, os; print(json.dumps([os.getcwd(), dict(os.environ)]))"
 
@@ -93,13 +97,16 @@ class Page:
     what the test uses instead, such as a broker's URL. Both are undone in the output that is written.
     """
 
-    def __init__(self, name: str, language: str, project: Project, ports: Mapping[int, int]) -> None:
+    def __init__(
+        self, name: str, language: str, project: Project, ports: Mapping[int, int], sections: Sequence[str] = ()
+    ) -> None:
         self.name, self.language, self.project, self.ports = name, language, project, ports
         self.replacements: dict[str, str] = {}
         self.directory = project.folder
         self.is_written = False  # whether the output goes into the page, so that it must fit the page's text
-        self._text = find_page(name, language).read_text()
-        self._pending = dict(enumerate(match[1] for match in _find_commands(self._text)))
+        text = find_page(name, language).read_text()
+        self._text = "".join(text[start:end] for start, end in _find_sections(name, text, sections))
+        self._pending = list_commands(name, language, sections)
         self._outputs: list[tuple[str, int, Output]] = []  # page, number of the command in it, output
         self._terminals = ExitStack()
 
@@ -234,8 +241,18 @@ def find_page(name: str, language: str) -> Path:
     return ROOT / "docs" / ("" if language == "en" else language) / f"{name}.md"
 
 
+def list_commands(name: str, language: str, sections: Sequence[str] = ()) -> dict[int, str]:
+    """Return the commands in these sections of a page, by their number in the whole page."""
+    text = find_page(name, language).read_text()
+    spans = _find_sections(name, text, sections)
+    commands = enumerate(_find_commands(text))
+    return {number: match[1] for number, match in commands if any(start <= match.start() < end for start, end in spans)}
+
+
 @contextmanager
-def open_page(name: str, language: str, folder: Path, *, write: bool, ports: Iterable[int] = ()) -> Iterator[Page]:
+def open_page(
+    name: str, language: str, folder: Path, *, write: bool, ports: Iterable[int] = (), sections: Sequence[str] = ()
+) -> Iterator[Page]:
     """Give a page with a copy of the project and its examples, and stop everything that runs in it afterwards."""
     with ExitStack() as stack:
         if write:  # a path and ports as long as those shown, so that lines wrap and tables align as for the reader
@@ -249,7 +266,7 @@ def open_page(name: str, language: str, folder: Path, *, write: bool, ports: Ite
         project.env |= {"MONITOR_PORT": str(project.port), "LANGUAGE": language, "PYTHONPATH": str(folder)}
         project.env |= {"no_proxy": "127.0.0.1,localhost", "PYTHONUNBUFFERED": "1"}
         project.env |= {"TERM": "dumb", "NO_COLOR": "1", "COLUMNS": str(COLUMNS)}
-        page = Page(name, language, project, real_ports)
+        page = Page(name, language, project, real_ports, sections)
         page.is_written = write
         stack.callback(page.close)
         yield page
@@ -261,6 +278,22 @@ def _find_short_port() -> int:
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("127.0.0.1", port := random.randrange(7001, 7999)))
             return port
+
+
+def _find_sections(name: str, text: str, titles: Sequence[str]) -> list[tuple[int, int]]:
+    """Return where the sections with these English titles start and end in `text`. No titles mean the whole page."""
+    english_titles = [heading[2] for heading in _find_headings(find_page(name, "en").read_text())]
+    headings = _find_headings(text)
+    spans = []
+    for title in titles:
+        heading, *later_headings = headings[english_titles.index(title, 1) :]  # 0 is the page's title
+        ends = [later.start() for later in later_headings if len(later[1]) <= len(heading[1])]
+        spans.append((heading.start(), min(ends, default=len(text))))
+    return spans or [(0, len(text))]
+
+
+def _find_headings(text: str) -> list[re.Match[str]]:
+    return [match for match in _HEADING_OR_BLOCK.finditer(text) if match[1]]
 
 
 def _find_commands(text: str) -> list[re.Match[str]]:

@@ -140,9 +140,9 @@ def test_a_result_takes_as_much_as_the_documentation_says(bench: Bench) -> None:
     server = bench.store.info("server")
     name = "valkey" if "valkey_version" in server else "redis"
     series = server[f"{name}_version"].rpartition(".")[0]
-    documented = {("valkey", "9.1"): (133, 400), ("redis", "7.0"): (172, 425)}  # docs/storage.md
+    documented = {("valkey", "9.1"): (133, 400), ("redis", "7.0"): (172, 425)}  # docs/operations.md
     if (name, series) not in documented or not server["os"].startswith("Linux"):  # other systems have other allocators
-        missing(f"docs/storage.md has no figures for {name} {series} on {server['os']}")
+        missing(f"docs/operations.md has no figures for {name} {series} on {server['os']}")
     under_load = each(bench.checks(5_000))
     one_at_a_time = each([bench.checks(1, at=bench.now - 10 * n)[0] for n in range(5_000)])
     assert (under_load, one_at_a_time) == pytest.approx(documented[name, series], rel=0.1)

@@ -321,7 +321,7 @@ def test_a_targets_storage_is_bounded_after_a_year(broker_url):
     incidents = f"{named.make_key_prefix(target_key('api'))}incidents"
     assert [key for key in keys if suite.store.ttl(key) < 0] == [incidents]
     assert suite.store.llen(incidents) == 50
-    assert sum(suite.store.memory_usage(key, samples=0) for key in keys) < 40_000  # docs/storage.md
+    assert sum(suite.store.memory_usage(key, samples=0) for key in keys) < 40_000  # docs/operations.md
 
 
 def test_a_removed_targets_data_is_hidden_and_then_deleted(broker_url, suite):

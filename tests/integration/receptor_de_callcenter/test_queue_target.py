@@ -136,7 +136,7 @@ def test_a_worker_that_holds_countdowns_of_a_quorum_queue_is_not_stalled(rabbit_
 
 
 def test_the_documented_redis_permissions_are_enough(redis_app, watch):
-    guide = (ROOT / "docs" / "queues.md").read_text()
+    guide = (ROOT / "docs" / "targets.md").read_text()
     rules = re.search(r"^ACL SETUSER .*?(?=```)", guide, re.MULTILINE | re.DOTALL)[0]
     client = redis.Redis.from_url(redis_app.url)
     client.execute_command(*rules.replace("emails", redis_app.queue).replace("&/0.", "&/2.").split())

@@ -108,11 +108,11 @@ def test_the_panels_of_the_dashboard_do_not_overlap():
 
 
 def test_the_handbook_says_how_many_series_there_are():
-    handbook = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
+    handbook = (ROOT / "docs" / "alerts.md").read_text(encoding="utf-8")
     assert f"; {len(samples())} series at the most, plus {len(target_samples())} per target" in handbook
 
 
 def test_every_alert_is_explained_to_those_who_have_to_act():
     alerts = re.findall(r"- alert: (\w+)", (DEPLOY / "prometheus" / "alerts.yml").read_text(encoding="utf-8"))
-    handbook = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
+    handbook = (ROOT / "docs" / "alerts.md").read_text(encoding="utf-8")
     assert alerts and all(f"`{alert}`" in handbook for alert in alerts)
