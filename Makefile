@@ -2,7 +2,7 @@
 PYTHON ?= python3
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
-JOBS ?= $(if $(filter test-extended,$@),8,6)# parallel test workers; more than the cores, because many tests wait on subprocesses
+JOBS ?= 6# parallel test workers; more than the cores, because many tests wait on subprocesses
 TESTS ?=# only these test files or folders
 MARK ?=# only the tests with this mark
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip

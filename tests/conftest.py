@@ -56,6 +56,16 @@ def pytest_configure(config: pytest.Config) -> None:
             raise pytest.UsageError(f"file or directory not found: {argument}")
 
 
+def pytest_sessionstart(session: pytest.Session) -> None:
+    """In CI, give each parallel worker its own share of the CPU.
+
+    Linux divides the CPU among sessions first (autogroup), and each role of a suite has its own session. In a common
+    one, the commands of all tests together would get as much as one role. Outside CI, Ctrl-C must reach the workers.
+    """
+    if hasattr(session.config, "workerinput") and os.environ.get("CI") and sys.platform == "linux":
+        os.setsid()
+
+
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
     if exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
         terminalreporter.line("`make test ALL=1` includes the extended tests, and `make faults` runs the slow ones.")
