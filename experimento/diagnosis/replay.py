@@ -20,7 +20,7 @@ from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial
 from experimento.journal.deliveries import Deliveries
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
-from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import ALWAYS_IGNORED
 from experimento.proof.judge.occasion import is_long_task
 from experimento.proof.judge.verdict import ERROR_POLICY, add_baseline_harms, analyze, judge_trial
@@ -231,7 +231,7 @@ def _list_places(usual: UsualRequest) -> dict[_Place, NextEffect]:
 def _needs_rerun(evidence: Evidence, usual: UsualRequest) -> bool:
     if evidence.was_retried_by_tick:
         return False
-    return bool(evidence.fault_log) and may_be_stuck(analyze(evidence, ERROR_POLICY, usual))
+    return bool(evidence.fault_log) and Continuation(analyze(evidence, ERROR_POLICY, usual)).may_be_turned_away
 
 
 def _make_other_course_error() -> NeedsNewTrials:

@@ -1,27 +1,133 @@
-"""Judge the claims that outlast a fault and turn away the work's continuation, such as a redelivery or a tick."""
+"""Judge the work's continuation after a fault, and the claims that turn it away."""
 
+import math
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.effects import STALE_LOCK
 from experimento.causes.model import Fact
-from experimento.proof.compare.claims import Claims, list_places, name_key
+from experimento.proof.compare.claims import Claims, is_stored, list_column_writes, list_places, name_key
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import ORDINARY_DELAY, find_task_occasion
 from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import StaleLock
 from experimento.proof.model.severity import Occasion
 
 _TOLERATED_INTERVALS = 3  # a lock has to outlast a slow run, so it may cost a few ticks
+
+
+@dataclass(frozen=True, slots=True)
+class Continuation:
+    """Whatever took up the work after the fault: a retry, a redelivery, a rerun, the next tick or a sweeper."""
+
+    analysis: Analysis
+
+    @property
+    def is_retry(self) -> bool:
+        """Whether the failed work was tried again. A loop's next item is no retry, nor is a receiver's next task."""
+        evidence = self.analysis.evidence
+        if self.analysis.has_failed_in_receiver:
+            return False
+        if evidence.count_in_log(FaultEventKind.HURRIED):
+            return True
+        if self.analysis.failed_effect.is_first_of_batch:
+            next_ticks = evidence.observation.next_ticks if evidence.observation and evidence.was_retried_by_tick else 0
+            return self.analysis.extra_runs[self.analysis.point.task] > next_ticks
+        return self.analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
+
+    @property
+    def may_be_turned_away(self) -> bool:
+        """Whether the task gave up, and left what may turn its next run away. Only such a run can tell.
+
+        A task sets `processing`, and then fails. If its next run sees that and returns, the order is stuck. The state
+        `failed` does so on purpose.
+        """
+        handling = self.analysis.handling
+        failure = self.analysis.evidence.failure
+        if self.analysis.point.trial.hits_web or self.analysis.evidence.is_endless:
+            return False
+        if not self.analysis.own_missing or not (failure or handling.records) or self.analysis.lacks_only_lease_release:
+            return False
+        if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
+            return any(is_stored(effect) for _owner, effect in handling.left)
+        return bool(handling.locks)
+
+    @property
+    def was_turned_away(self) -> bool:
+        """Whether the task ran again, as its next tick or as a rerun, and its own claim kept it from the work."""
+        rerun = self.analysis if self.analysis.evidence.was_retried_by_tick else self.analysis.rerun
+        return bool(rerun and rerun.own_missing) and self.may_be_turned_away
+
+    @property
+    def is_final(self) -> bool:
+        """Whether a sweeper stored `failed` or `done`, so that no later run takes the row."""
+        return self.analysis.is_failed_by_sweeper or self.analysis.is_closed_by_sweeper
+
+    @property
+    def has_closed_undone_work(self) -> bool:
+        """Whether a sweeper stored `done` for work whose mail or call never went out."""
+        lacks_message = any(missing.kind in (EffectKind.MAIL, EffectKind.HTTP) for missing in self.analysis.missing)
+        return self.analysis.is_closed_by_sweeper and lacks_message
+
+    # The proof skips waits, so the continuation may meet a claim that the real one would find gone.
+
+    @property
+    def has_outrun_lease(self) -> bool:
+        """Whether it came before a lease had lapsed.
+
+        A run sets `locked_until = now + 60 s`. Its retry is due in 180 s, runs at once, and finds the row taken.
+        """
+        if self.analysis.may_claim_lapse:
+            return True
+        evidence = self.analysis.evidence
+        wait = evidence.crash.held + evidence.skipped_wait
+        claims = Claims(self.analysis.own_effects)
+        # A retry sends the write that takes a lease again, even if the row is taken.
+        failed = self.analysis.point.effect
+        has_failed_at_lease = any(failed and lease.effect.site == failed.site for lease in claims.leases)
+        has_passed = evidence.count_in_log(FaultEventKind.PASSED) and not has_failed_at_lease
+        has_got_past = has_passed or (evidence.fault_log and not evidence.is_single_error)
+        if evidence.next_tick:  # some later tick comes after any lease
+            wait = math.inf
+        elif not wait or has_got_past:
+            return False
+        return any(write.lease is not None and write.lease <= wait for write in claims.standing)
+
+    @property
+    def has_outrun_expiry(self) -> bool:
+        """Whether a hurried retry may have met a key that would have expired. Agent 1.9 removes those."""
+        expiries = [effect.expiry for _owner, effect in self.analysis.handling.left if effect.expiry and not effect.key]
+        is_outrun = any(expiry <= self.analysis.evidence.skipped_wait for expiry in expiries)
+        has_failed_again = self.analysis.evidence.failed_attempts > 1  # so the key did not keep the retry from its work
+        has_expiring_lock = any(effect.expiry for _owner, effect in self.analysis.handling.locks)
+        return is_outrun and not has_failed_again and bool(self.analysis.missing or has_expiring_lock)
+
+    @property
+    def has_met_kept_key(self) -> bool:
+        """Whether a key that should have expired may explain missing work. An error on every attempt does that."""
+        evidence = self.analysis.evidence
+        has_failed_again = bool(evidence.fault_log) and not evidence.is_single_error
+        return bool(evidence.kept_keys) and (evidence.next_tick is not None or not has_failed_again)
+
+    @property
+    def is_rescheduled(self) -> bool:
+        """Whether a handler put the work off beyond the next tick, as with `retry_at = now + 15 min`."""
+        if not (self.analysis.evidence.next_tick and self.analysis.own_missing):
+            return False
+        writes = list_column_writes(*self.analysis.handling.records)
+        return any(Guess.RETRY_TIME.fits(write.column) and NULL not in write.value for write in writes)
 
 
 class Remainder(NamedTuple):

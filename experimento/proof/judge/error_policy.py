@@ -11,6 +11,7 @@ from experimento.causes import errors
 from experimento.causes.crashed import OTHER_CONTENT
 from experimento.causes.model import Fact
 from experimento.proof.compare.claims import Claims, is_deletion, is_stored
+from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import has_left_work
 from experimento.proof.judge.handling import may_undo
 from experimento.proof.judge.model import Analysis, Verdict
@@ -45,39 +46,13 @@ def decide(analysis: Analysis) -> Verdict:
     )
 
 
-def may_be_stuck(analysis: Analysis) -> bool:
-    """Return whether only another run of a task can tell. It gave up, and left what may turn that run away.
-
-    A task sets `processing`, and then fails. If its next run sees that and returns, the order is stuck. The state
-    `failed` does so on purpose.
-    """
-    handling = analysis.handling
-    failure = analysis.evidence.failure
-    if analysis.point.trial.hits_web or analysis.evidence.is_endless:
-        return False
-    if not analysis.own_missing or not (failure or handling.records) or _lacks_only_lease_release(analysis):
-        return False
-    if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
-        return any(is_stored(effect) for _owner, effect in handling.left)
-    return bool(handling.locks)
-
-
-def _has_outrun_expiry(analysis: Analysis) -> bool:
-    """Return whether a hurried retry may have met a key that would have expired. Agent 1.9 removes those."""
-    expiries = [effect.expiry for _owner, effect in analysis.handling.left if effect.expiry and not effect.key]
-    is_outrun = any(expiry <= analysis.evidence.skipped_wait for expiry in expiries)
-    has_failed_again = analysis.evidence.failed_attempts > 1  # so the key did not keep the retry from its work
-    has_expiring_lock = any(effect.expiry for _owner, effect in analysis.handling.locks)
-    return is_outrun and not has_failed_again and bool(analysis.missing or has_expiring_lock)
-
-
 def _judge_completion(analysis: Analysis) -> HarmKind:
     """Judge whether the work got done, whatever was repeated on the way."""
-    if _has_outrun_expiry(analysis):
+    if Continuation(analysis).has_outrun_expiry:
         return HarmKind.UNDECIDED
     if analysis.lacks_amounts:
         return HarmKind.SKIPPED
-    if analysis.is_skipped_by_sweeper:
+    if Continuation(analysis).has_closed_undone_work:
         return HarmKind.STUCK
     is_done_by_next_tick = analysis.evidence.next_tick and not analysis.missing
     outcome = HarmKind.NONE if is_done_by_next_tick else _judge_seen_effects(analysis)
@@ -90,7 +65,7 @@ def _judge_completion(analysis: Analysis) -> HarmKind:
 
 def _has_altered_retry(analysis: Analysis) -> bool:
     """Return whether the failed call was made again with other content. No later failure explains an empty body."""
-    if not (analysis.missing and analysis.evidence.is_single_error and _was_retried(analysis)):
+    if not (analysis.missing and analysis.evidence.is_single_error and Continuation(analysis).is_retry):
         return False
     failed = analysis.failed_effect
     return any((sent.where, sent.caller) == (failed.where, failed.caller) for sent in analysis.altered_messages)
@@ -105,10 +80,9 @@ def _list_redone_differently(analysis: Analysis) -> list[EffectDifference]:
 
 
 def _judge_seen_effects(analysis: Analysis) -> HarmKind:
-    if _lacks_only_lease_release(analysis) or _has_failed_only_to_unlock(analysis):
+    if analysis.lacks_only_lease_release or _has_failed_only_to_unlock(analysis):
         return HarmKind.LOCKED
-    rerun = analysis if analysis.evidence.was_retried_by_tick else analysis.rerun
-    if rerun and rerun.own_missing and may_be_stuck(analysis):
+    if Continuation(analysis).was_turned_away:
         return HarmKind.STUCK
     if analysis.evidence.is_endless:
         waits_for_itself = not all(effect.expiry for _owner, effect in analysis.handling.locks)
@@ -118,12 +92,6 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:
     if analysis.evidence.failure:
         return _judge_failure(analysis)
     return _judge_false_success(analysis) if analysis.missing else HarmKind.NONE
-
-
-def _lacks_only_lease_release(analysis: Analysis) -> bool:
-    """Return whether all the work is done but for `SET locked_until = NULL`."""
-    absent = map(analysis.list_usual_effects_of, analysis.missing)
-    return bool(analysis.missing) and all(map(analysis.claims.only_releases_lease, absent))
 
 
 def _has_failed_only_to_unlock(analysis: Analysis) -> bool:
@@ -158,32 +126,13 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
     handling = analysis.handling
     has_cached_mark = any(effect.expiry for effect in analysis.own_effects)
     has_mark = bool(handling.left) or (has_cached_mark and not (handling.records or handling.calls))
-    is_skipped = _was_retried(analysis) and has_mark and analysis.evidence.is_single_error
+    is_skipped = Continuation(analysis).is_retry and has_mark and analysis.evidence.is_single_error
     if is_skipped and not handling.is_marked_failed:
         return HarmKind.SKIPPED
     if handling.records:
         return _judge_recorded_failure(analysis)
     # A handler's call may be an alert, or another way to do the work.
     return HarmKind.UNDECIDED if handling.calls else HarmKind.SWALLOWED
-
-
-def _was_retried(analysis: Analysis) -> bool:
-    """A receiver runs for every task of the request, and a loop goes on to its next item. Neither is a retry."""
-    evidence = analysis.evidence
-    if _has_failed_in_receiver(analysis):
-        return False
-    if evidence.count_in_log(FaultEventKind.HURRIED):
-        return True
-    if analysis.failed_effect.is_first_of_batch:
-        next_ticks = evidence.observation.next_ticks if evidence.observation and evidence.was_retried_by_tick else 0
-        return analysis.extra_runs[analysis.point.task] > next_ticks
-    return analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
-
-
-def _has_failed_in_receiver(analysis: Analysis) -> bool:
-    """Return whether the error hit a receiver of one of Celery's signals."""
-    site = analysis.failed_effect.site
-    return any(effect.site == site and effect.is_in_receiver for effect in analysis.usual_effects)
 
 
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
@@ -292,7 +241,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     if diagnosis := LOSSES_AFTER_ERROR.get(completion):
         if analysis.lacks_amounts:
             mechanism = Mechanism.TOTAL_IN_MEMORY
-        elif analysis.is_skipped_by_sweeper:
+        elif Continuation(analysis).has_closed_undone_work:
             mechanism = Mechanism.CLOSED_BY_SWEEPER
         else:
             mechanism = _explain_loss(completion, analysis)
@@ -304,7 +253,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
 
 
 def _explain_doubt(analysis: Analysis) -> str:
-    if _has_outrun_expiry(analysis):
+    if Continuation(analysis).has_outrun_expiry:
         return _("el reintento adelantado encontró una clave de Redis que habría caducado durante su espera real")
     if doubt := next((effect.doubt for effect in analysis.differences if effect.doubt), None):
         return _(DOUBTS[doubt])
@@ -363,7 +312,7 @@ def _explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:
 
 def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
     """An error that is only let out would strand the work that the code has already claimed."""
-    if _has_failed_in_receiver(analysis):
+    if analysis.has_failed_in_receiver:
         return Mechanism.SWALLOWED_IN_RECEIVER
     failed = analysis.failed_effect
     usual = analysis.usual_own_effects

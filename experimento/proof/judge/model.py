@@ -121,10 +121,16 @@ class Analysis:
         return [OwnedEffect(self.victim, child) for child in work]
 
     @property
-    def is_skipped_by_sweeper(self) -> bool:
-        """Whether a sweeper stored `done` for work whose mail or call never went out."""
-        lacks_message = any(missing.kind in (EffectKind.MAIL, EffectKind.HTTP) for missing in self.missing)
-        return self.is_closed_by_sweeper and lacks_message
+    def lacks_only_lease_release(self) -> bool:
+        """Whether all the work is done but for `SET locked_until = NULL`."""
+        absent = map(self.list_usual_effects_of, self.missing)
+        return bool(self.missing) and all(map(self.claims.only_releases_lease, absent))
+
+    @property
+    def has_failed_in_receiver(self) -> bool:
+        """Whether the error hit a receiver of one of Celery's signals."""
+        site = self.failed_effect.site
+        return any(effect.site == site and effect.is_in_receiver for effect in self.usual_effects)
 
     @property
     def owes_retry(self) -> bool:

@@ -13,7 +13,7 @@ from experimento.account.evidence import TaskState
 from experimento.proof.inject.injector import ErrorInjector
 from experimento.proof.inject.next_tick import tick_after_sweep
 from experimento.proof.inject.task_crasher import TaskHolder
-from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.judge.continuation import Continuation
 from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.observe.probe import CONFIRMATION, Probe
@@ -52,7 +52,7 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         if tick and self._watcher.awaits_tick(probe):
             tick = tick_after_sweep(self._watcher, self._control, probe, tick, probe.has_settled)
         evidence = collect_evidence()
-        if evidence.was_retried_by_tick or not may_be_stuck(self._follower.analyze(evidence)):
+        if evidence.was_retried_by_tick or not Continuation(self._follower.analyze(evidence)).may_be_turned_away:
             return collect_evidence
 
         rerun_at = time.time()

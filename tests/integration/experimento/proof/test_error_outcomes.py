@@ -10,7 +10,7 @@ import pytest
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline, UsualRequest
-from experimento.proof.judge.error_policy import may_be_stuck
+from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.verdict import ERROR_POLICY, analyze
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect
@@ -272,7 +272,7 @@ def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
 )
 def test_only_a_state_that_stays_calls_for_another_run(bench, handler, needs_rerun):
     code = f"become('busy') | try: post() | except OSError: {handler} | become('paid')"
-    assert may_be_stuck(inject_error(bench, code, "2 refused")) is needs_rerun
+    assert Continuation(inject_error(bench, code, "2 refused")).may_be_turned_away is needs_rerun
 
 
 @pytest.mark.parametrize(
@@ -280,7 +280,7 @@ def test_only_a_state_that_stays_calls_for_another_run(bench, handler, needs_rer
 )
 def test_a_recorded_failure_calls_for_another_run_if_the_work_began_with_a_claim(bench, start, error, needs_rerun):
     code = f"{start} | try: mail() | except OSError: log('failed')"
-    assert may_be_stuck(inject_error(bench, code, error)) is needs_rerun
+    assert Continuation(inject_error(bench, code, error)).may_be_turned_away is needs_rerun
 
 
 @pytest.mark.parametrize(
@@ -342,7 +342,7 @@ def test_marking_a_job_as_failed_has_one_result_with_or_without_raise(bench, wor
     for ending in ("", "; raise"):
         analysis = inject_error(bench, code + ending, "3 refused")
         assert ERROR_POLICY.decide(analysis).kind.error_outcome == ("half_done" if work == "post()" else "recorded")
-        assert not may_be_stuck(analysis)
+        assert not Continuation(analysis).may_be_turned_away
 
 
 @pytest.mark.parametrize(("error", "outcome"), [("2 refused", "half_done"), ("retried 2 refused", "gave_up")])
