@@ -53,7 +53,8 @@ __all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control",
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
 _VERDICT_EXITS = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
-_LOAD_START_TIMEOUT = 30.0  # seconds for the load's first record
+_LOAD_SETUP_TIMEOUT = 120.0  # seconds for the load to import its libraries and create its run
+_LOAD_START_TIMEOUT = 30.0  # further seconds for its first record
 _RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
 _active: set[str] = set()  # faults that are injected and not yet undone
 _states: list[ExperimentState] = []  # the current one, if any
@@ -121,11 +122,16 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
     state = _get_state(configuration)
     pointer = Path(told)
 
-    def has_started() -> bool:
+    def has_run() -> bool:
         is_current = configuration is None or state.load is not None  # until then, `told` may be of an earlier run
-        return is_current and pointer.exists() and has_records(Path(files.read_text(pointer)))
+        return is_current and pointer.exists()
+
+    def has_started() -> bool:
+        return has_run() and has_records(Path(files.read_text(pointer)))
 
     with state.step():
+        if configuration is not None:  # a direct call would not learn that the load has failed
+            wait_until(lambda: bool(state.failure) or has_run(), _LOAD_SETUP_TIMEOUT)
         if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
             silence = _("La carga no completó ninguna petición en {time}.", time=spoken(_LOAD_START_TIMEOUT))
             raise SuiteError(state.failure or silence)
