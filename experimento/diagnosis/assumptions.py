@@ -3,15 +3,18 @@
 import json
 from collections.abc import Iterable, Iterator, Sequence
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.diagnosis.risk_text import format_setting, format_task_names, quote
 from experimento.output.document import Code, Paragraph, Section
+from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import is_long_task, measure_task
 from experimento.proof.model.declarations import LONG_RUN
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import list_effects
 
@@ -26,7 +29,12 @@ _SENTENCES = {
     "guessed_payment": N_("Parecen pagos. Si alguno no lo es, ponga su línea en `[app]`:"),
     "guessed_bookkeeping": N_("Parecen registros auxiliares. Si alguno no lo es, ponga su línea en `[app]`:"),
     "guessed_work": N_("No parecen pagos. Si alguno lo es, ponga su línea en `[app]`:"),
+    "guessed_column": N_(
+        "Parecen guardar un fallo, la hora de un reintento o la de la última escritura. Si alguna columna guarda "
+        "otra cosa, ponga su línea en `[app]`:"
+    ),
 }
+_COLUMN_GUESSES = (Guess.FAILURE, Guess.RETRY_TIME, Guess.LAST_WRITE)
 
 
 def build_assumptions(facts: Sequence[Fact]) -> Section:
@@ -40,7 +48,7 @@ def build_assumptions(facts: Sequence[Fact]) -> Section:
 
 
 def list_assumptions(usual: UsualRequest) -> tuple[Fact, ...]:
-    return (*_list_durations(usual), *_list_guesses(usual))
+    return (*_list_durations(usual), *_list_guesses(usual), *_list_column_guesses(usual))
 
 
 def _list_durations(usual: UsualRequest) -> Iterator[Fact]:
@@ -72,6 +80,14 @@ def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
             yield Fact.of("guessed_bookkeeping", entry=f'{key} = "work"')
         elif effect.kind is EffectKind.HTTP:
             yield Fact.of("guessed_work", entry=f'{key} = "payment"')
+
+
+def _list_column_guesses(usual: UsualRequest) -> Iterator[Fact]:
+    """Yield the guesses about columns that a request leaves empty, since a handler or a repeat may fill those."""
+    empty_cells = {write.name: write for write in Claims(usual.list_effects()).standing if NULL in write.value}
+    for name, cell in empty_cells.items():
+        if any(usual.declared.guess_column(guess, cell.table, cell.column) for guess in _COLUMN_GUESSES):
+            yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name_effect(EffectKind.SQL, name))} = "work"')
 
 
 def _spell(value: Iterable[str]) -> str:

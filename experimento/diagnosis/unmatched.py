@@ -63,7 +63,10 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     app = system.tables.app
     if app and report.request_effects:
         yield from _check_items("`[app] ignore_effects`", app.ignore_effects, seen)
-        yield from _check_items("`[app] treat_as`", app.treat_as, seen)
+        tables = {name_effect(kind, target) for kind, target in seen if kind == EffectKind.SQL}
+        # Only a handler may write a column, so it is enough that the request writes its table.
+        effects = [name for name in app.treat_as if name.rpartition(".")[0] not in tables]
+        yield from _check_items("`[app] treat_as`", effects, seen)
     ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
     for table in report.acceptances:

@@ -31,6 +31,10 @@ class Write(NamedTuple):
         return Place(self.row.row, self.column) if self.row else Place(self.effect.key or self.effect.item)
 
     @property
+    def table(self) -> str:
+        return self.row.table if self.row else ""
+
+    @property
     def name(self) -> str:
         return f"{self.row.table}.{self.column}" if self.row else self.effect.target
 

@@ -14,6 +14,7 @@ from experimento.proof.compare.claims import name_key
 from experimento.proof.compare.content import has_other_words, list_changed_fields
 from experimento.proof.compare.row_values import RowFinding
 from experimento.proof.compare.rows import RowComparison
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, Owner, Recording, Site
 
@@ -27,9 +28,11 @@ class Reference:
         ignored_tasks: Collection[str] = (),
         web: str = "",
         postponed_tasks: Collection[str] = (),
+        declared: Declarations | None = None,
     ) -> None:
         """`web` is the name of the web server's `[[process]]`."""
         self._web = web
+        self.declared = declared or Declarations()
         self.recordings = recordings
         self.ignored_tasks = ignored_tasks
         self.postponed_tasks = postponed_tasks
@@ -135,7 +138,9 @@ class _Comparison:
         usual_counts = {site: self._reference.get_highest_count(site) for site in self._tallies if site in sites}
         repeated_sites = {site: count for site, count in usual_counts.items() if self._tallies[site].count > count}
         baselines = self._reference.recordings
-        return RowComparison(baselines, self._recording, repeated_sites, with_web=WEB in self._disrupted)
+        return RowComparison(
+            baselines, self._recording, repeated_sites, self._reference.declared, with_web=WEB in self._disrupted
+        )
 
     def _is_shortfall_harmless(self, rows: RowComparison) -> bool:
         """Return whether the missing effects change no data, or are clean-ups of tasks that ran undisturbed."""

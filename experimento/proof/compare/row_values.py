@@ -13,6 +13,7 @@ from typing import NamedTuple
 from celery_accounting.effects.digests import NULL, Likeness, compare_values, select_certain
 from celery_accounting.effects.record import OWN_VALUE, QUERIED
 from experimento.proof.compare.row_history import CellWrite, RequestRows, RowHistory, Value
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt
 from experimento.proof.model.recording import Site
@@ -103,7 +104,10 @@ class UsualValues:
 class ValueComparison:
     """The values that one request left. `repeated_sites` ran too often, and each maps to its usual count."""
 
-    def __init__(self, usual: UsualValues, rows: RequestRows, repeated_sites: Mapping[Site, int]) -> None:
+    def __init__(
+        self, usual: UsualValues, rows: RequestRows, repeated_sites: Mapping[Site, int], declared: Declarations
+    ) -> None:
+        self._declared = declared
         self._usual = usual
         self._rows = rows
         self._repeated_sites = repeated_sites
@@ -217,7 +221,8 @@ class ValueComparison:
         if not replay.repeat:
             return None
         if self._is_only_stamped(row, column, replay, replay.repeat):
-            may_be_state = NULL in replay.expected and not Guess.LAST_WRITE.fits(column)  # such as `cancelled_at`
+            is_last_write = self._declared.guess_column(Guess.LAST_WRITE, row.table, column)
+            may_be_state = NULL in replay.expected and not is_last_write  # such as `cancelled_at`
             return Deviation.UNEXPECTED if may_be_state and not self._ends_as_usual(row, column) else None
         final = row.writes[column][-1].value
         is_key_renewed = row.is_reference(column) and self._rows.are_renewed_keys(replay.expected, final)

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from celery_accounting.effects.record import Action, Effect
 from experimento.proof.compare.row_history import Execution, RequestRows, RowHistory, describe_new_row
 from experimento.proof.compare.row_values import RowFinding, UsualValues, ValueComparison
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.points import Deviation, Doubt
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Recording, Site
 
@@ -35,6 +36,7 @@ class RowComparison:
         baselines: Sequence[Recording],
         recording: Recording,
         repeated_sites: Mapping[Site, int],
+        declared: Declarations,
         *,
         with_web: bool,
     ) -> None:
@@ -47,7 +49,7 @@ class RowComparison:
         self._rows = rows
         self._usual_rows = usual_rows
         self._usual = UsualValues(usual_rows)
-        self._values = ValueComparison(self._usual, rows, repeated_sites)
+        self._values = ValueComparison(self._usual, rows, repeated_sites, declared)
         self._usual_counts = [_count_rows(baseline, with_web=with_web) for baseline in usual_rows]
         self._counts = _count_rows(rows, with_web=with_web)
 

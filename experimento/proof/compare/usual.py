@@ -135,7 +135,7 @@ class UsualRequest:
     @cached_property
     def reference(self) -> Reference:
         recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
-        return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks)
+        return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
 
     @cached_property
     def patterns(self) -> Patterns:

@@ -127,7 +127,8 @@ class Continuation:
         if not (self.analysis.evidence.next_tick and self.analysis.own_missing):
             return False
         writes = list_column_writes(*self.analysis.handling.records)
-        return any(Guess.RETRY_TIME.fits(write.column) and NULL not in write.value for write in writes)
+        filled = [write for write in writes if NULL not in write.value]
+        return any(self.analysis.declared.guess_column(Guess.RETRY_TIME, write.table, write.column) for write in filled)
 
 
 class Remainder(NamedTuple):

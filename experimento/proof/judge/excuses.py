@@ -15,6 +15,7 @@ from experimento.proof.compare.changes import are_equal
 from experimento.proof.compare.claims import Write, list_column_writes, name_key
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.judge.model import Analysis
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
@@ -103,7 +104,7 @@ class RecordedFailure(Excuse):
     title = N_("el registro de un fallo, y la fila que marca como fallida")
 
     @classmethod
-    def is_record(cls, effect: Effect, *, is_lasting: bool) -> bool:
+    def is_record(cls, effect: Effect, declared: Declarations, *, is_lasting: bool) -> bool:
         """Return whether a handler's effect tells of the failure. A clean-up does not, nor does `error = NULL`."""
         if not effect.kind.is_store or effect.action is Action.CACHE:
             return effect.is_best_effort or mentions_new_failure(effect, usual=())
@@ -111,7 +112,8 @@ class RecordedFailure(Excuse):
             return False
         writes = [write for write in list_column_writes(effect) if NULL not in write.value]
         return is_lasting or any(
-            Guess.FAILURE.fits(write.column) or AttemptCounter.is_counter(write) for write in writes
+            declared.guess_column(Guess.FAILURE, write.table, write.column) or AttemptCounter.is_counter(write)
+            for write in writes
         )
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:

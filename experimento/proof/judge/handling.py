@@ -117,7 +117,7 @@ class _HandlerFinder:
         records = [
             owned.effect
             for owned in handling
-            if RecordedFailure.is_record(owned.effect, is_lasting=owned.site in lasting_sites)
+            if RecordedFailure.is_record(owned.effect, self._analysis.declared, is_lasting=owned.site in lasting_sites)
         ]
         records = [
             record for record in records if not (self._is_metric(record) or _is_overwritten(record, own_effects))

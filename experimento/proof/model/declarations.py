@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from celery_accounting.effects.record import EffectKind
+from experimento.proof.model.names import Guess
 from experimento.system.schema import Application, Treatment
 
 LONG_RUN = 1.0  # seconds from which a measured task counts as long
@@ -27,3 +28,7 @@ class Declarations:
 
     def find_treatment(self, kind: EffectKind, target: str) -> Treatment | None:
         return self.treatments.get(f"{kind} {target}") or self.treatments.get(kind.value)
+
+    def guess_column(self, guess: Guess, table: str, column: str) -> bool:
+        """Return whether a column's name fits a guess. An entry such as `sql jobs.error_rate` overrules the name."""
+        return guess.fits(column) and self.treatments.get(f"{EffectKind.SQL} {table}.{column}") != "work"

@@ -5,7 +5,9 @@ from dataclasses import replace
 
 import pytest
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEventKind
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.assumptions import list_assumptions
@@ -13,12 +15,16 @@ from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.render import render_text
 from experimento.diagnosis.replay import NeedsNewTrials
+from experimento.proof.judge.continuation import Continuation
+from experimento.proof.judge.excuses import RecordedFailure
+from experimento.proof.judge.model import Handling
 from experimento.proof.judge.occasion import can_be_high, is_long_task
 from experimento.proof.judge.row_harms import list_hidden_doubts, list_row_harms
-from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.names import Guess
+from experimento.proof.model.row import NextTick
 from experimento.proof.shared_trials import is_claim_standing, plan_shared_deploys
 from experimento.proof.wording import describe_noted_error
 from experimento.system.schema import Application
@@ -107,6 +113,33 @@ def test_the_file_overrules_a_guess(effect, treatment, guessed, overruled):
     declared = declare(usual, treat_as={f"{effect.kind} {effect.target}": treatment})
     assert summarize(judge_trial(evidence, usual)) == f"effect_twice {guessed}"
     assert summarize(judge_trial(evidence, declared)) == f"effect_twice {overruled}"
+
+
+def test_the_file_overrules_the_guess_that_a_column_dates_the_last_write():
+    def write(before, after):
+        effect = update("users", "last_warned", 0, 5)
+        (row,) = effect.changes
+        return effect._replace(changes=(row._replace(before={"last_warned": before}, after={"last_warned": after}),))
+
+    clear = write(("old",), (NULL,))
+    evidence, usual = make_trial([clear], [clear, write((NULL,), ())])
+    declared = declare(usual, treat_as={"sql users.last_warned": "work"})
+    assert not judge_trial(evidence, usual).effects
+    assert judge_trial(evidence, declared).outcome == "unknown"
+    entry = Fact.of("guessed_column", entry='treat_as."sql users.last_warned" = "work"')
+    assert entry in list_assumptions(usual)
+    assert entry not in list_assumptions(declared)
+
+
+@pytest.mark.parametrize(("table", "is_guessed"), [("jobs", False), ("others", True)])
+def test_the_file_overrules_the_guesses_about_a_handlers_column(table, is_guessed):
+    declared = Declarations(treatments={"sql jobs.error_rate": "work", "sql jobs.next_step": "work"})
+    assert RecordedFailure.is_record(update(table, "error_rate", 0, 5), declared, is_lasting=False) is is_guessed
+
+    evidence, usual = make_trial([MAIL], [], Trial.TASK_ERROR, next_tick=NextTick(task=TASK, interval=60))
+    handling = Handling(records=[update(table, "next_step", 0, 5)])
+    analysis = replace(analyze(evidence, ERROR_POLICY, usual), handling=handling, declared=declared)
+    assert Continuation(analysis).is_rescheduled is is_guessed
 
 
 def test_a_doubt_beside_an_accepted_payment_is_rated_by_itself():
