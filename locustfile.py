@@ -39,9 +39,9 @@ from experimento.output.progress import make_console
 from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
-from experimento.system.answers import Answer, read_answer
-from experimento.system.evidence import make_evidence
+from experimento.system.evidence.interface import make_evidence
 from experimento.system.reading import System
+from experimento.system.request.answers import Answer, read_answer
 from experimento.system.suite import load_suite_system
 from experimento.workload.client import classify_error
 from experimento.workload.run import conclude_run, get_settle_timeout

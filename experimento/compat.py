@@ -24,10 +24,10 @@ from experimento.judgement.models import Summary
 from experimento.output.terminal import to_rich_table
 from experimento.reports.account import describe_findings, format_application, tabulate_hops
 from experimento.runs.records import RequestOutcome
-from experimento.system import answers
-from experimento.system.evidence import Evidence, make_evidence
+from experimento.system.evidence.interface import Evidence, make_evidence
+from experimento.system.file.schema import Request
 from experimento.system.reading import System
-from experimento.system.schema import Request
+from experimento.system.request import answers
 from experimento.system.suite import load_suite_system
 from experimento.workload.run import FinishedRun, RunSpec, conclude_run
 

@@ -25,8 +25,8 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR
 from experimento.__main__ import PURPOSES
 from experimento.causes.catalogue import Diagnosis
-from experimento.system.http_tables import HttpRequest
-from experimento.system.schema import Experiment
+from experimento.system.file.http_tables import HttpRequest
+from experimento.system.file.schema import Experiment
 
 FOLDERS = {"en": ROOT / "docs", "es": ROOT / "docs" / "es"}
 GENERATED = re.compile(r"^(<!-- generated: ([\w-]+) -->\n).*?^(<!-- end -->)$", re.MULTILINE | re.DOTALL)

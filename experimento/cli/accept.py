@@ -20,15 +20,16 @@ from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.diagnosis import assumptions, history
-from experimento.diagnosis.acceptance_text import write_table
+from experimento.diagnosis import history
 from experimento.diagnosis.adoption import Adoption, collect_parts, load_judge, plan_adoption
-from experimento.diagnosis.findings_text import summarize_finding
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
-from experimento.diagnosis.render import format_headline
 from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
-from experimento.diagnosis.risk_text import format_note, format_proof
+from experimento.diagnosis.report import assumptions
+from experimento.diagnosis.report.acceptance_text import write_table
+from experimento.diagnosis.report.findings_text import summarize_finding
+from experimento.diagnosis.report.render import format_headline
+from experimento.diagnosis.report.risk_text import format_note, format_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, print_document, shorten_path
 from experimento.proof.judge.row_harms import has_unknown_task

@@ -41,10 +41,10 @@ from experimento.output.terminal import echo, print_document
 from experimento.reports import account as render
 from experimento.reports.formats import write_report
 from experimento.runs import records
-from experimento.system import sources
-from experimento.system.application import ApplicationEvidence, get_declared_longest
+from experimento.system.evidence import sources
+from experimento.system.evidence.application import ApplicationEvidence, get_declared_longest
+from experimento.system.file.schema import Witness
 from experimento.system.reading import System
-from experimento.system.schema import Witness
 
 JOURNALS = Path("celery-accounting")  # default journal directory of celery_accounting
 _USUAL_REDIS = re.compile(r"redis://[\w.-]+(?::6379)?((?:/\d*)?)")

@@ -49,16 +49,17 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.supervision.external_workers import read_consumers, read_errors, read_services
-from experimento.system import sources, suite
-from experimento.system.answers import Answer
-from experimento.system.application import ApplicationEvidence, get_declared_longest
+from experimento.system import suite
 from experimento.system.containers import describe_unreadable_journals
-from experimento.system.delivery import wait_for_delivery
-from experimento.system.http_request import get_header
+from experimento.system.evidence import sources
+from experimento.system.evidence.application import ApplicationEvidence, get_declared_longest
+from experimento.system.evidence.delivery import wait_for_delivery
+from experimento.system.file.scaffold import suggest_where
+from experimento.system.file.schema import Process
 from experimento.system.reading import System, read_system
-from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
-from experimento.system.scaffold import suggest_where
-from experimento.system.schema import Process
+from experimento.system.request.answers import Answer
+from experimento.system.request.http_request import get_header
+from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.workload.client import fetch_one_answer
 from experimento.workload.reachability import Unreachable, check_reachable
 

@@ -25,7 +25,7 @@ from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_f
 from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
-from experimento.diagnosis.risk_text import format_proof, format_task_names
+from experimento.diagnosis.report.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
 from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, write_proof
 from experimento.diagnosis.unmatched import SeenEffects

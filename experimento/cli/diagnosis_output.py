@@ -11,9 +11,10 @@ from comun import files
 from comun.config.settings import Settings
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, find_proof, replay_proof
+from experimento.diagnosis.report import render
 from experimento.diagnosis.stored_proof import read_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path

@@ -48,9 +48,9 @@ from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
-from experimento.system import env_file
+from experimento.system.file import env_file
+from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.reading import read_system
-from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.suite import OWN, is_own_suite, split_url_option
 
 _TIMEOUT = 5.0  # seconds to wait for the application or its broker

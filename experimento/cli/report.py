@@ -106,8 +106,9 @@ def _find_diagnosis(run: Path | None, runs: Path, *, is_required: bool) -> Path 
 
 
 def _report_diagnosis(folder: Path, form: str, out: Path | None) -> Exit:
-    from experimento.diagnosis import history, render  # noqa: PLC0415 as above
+    from experimento.diagnosis import history  # noqa: PLC0415 as above
     from experimento.diagnosis.model import choose_command_exit_code  # noqa: PLC0415
+    from experimento.diagnosis.report import render  # noqa: PLC0415 as above
 
     if form not in render.FORMATS:
         message = _("un diagnóstico tiene estos formatos: {formats}", formats=", ".join(render.FORMATS))

@@ -123,7 +123,7 @@ def _ask_unseen_api(suite: Running, settings: Settings, *, is_expected: bool) ->
         return []
     if not is_expected and is_closed_local_port(suite.url):
         return []
-    from experimento.system.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
+    from experimento.system.evidence.monitor_api import MonitorApi  # noqa: PLC0415 the HTTP client is slow to import
 
     local_consumers = external_workers.read_consumers(suite)
     api = MonitorApi.at(suite.url, settings)

@@ -16,7 +16,7 @@ from experimento.discovery.from_curl import DiscoveryRequest, MayBeDuplicate
 from experimento.discovery.repetition import AUTO, list_likely_fields
 from experimento.output.terminal import echo
 from experimento.system.reading import System, read_system
-from experimento.system.request_fields import RequestField, format_names
+from experimento.system.request.request_fields import RequestField, format_names
 from experimento.system.suite import make_variable_lookup
 
 

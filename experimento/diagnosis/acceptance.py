@@ -34,7 +34,7 @@ from experimento.proof.model.points import Deviation, EffectDifference, name_eff
 from experimento.proof.model.row import CrashRow
 from experimento.proof.model.severity import Damage, Severity
 from experimento.proof.under_load import Proof
-from experimento.system.schema import ANY_CRASH
+from experimento.system.file.schema import ANY_CRASH
 
 Offer = Acceptance  # a table that would accept a finding, once it has a reason
 _IDENTIFYING_VALUES = ("name", "setting", "queue")  # of a risk's fact; the others may differ from run to run

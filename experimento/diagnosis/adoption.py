@@ -14,12 +14,12 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import toml_reader
 from experimento.diagnosis.acceptance import Coverage, Offer, apply_acceptances, name_detail
-from experimento.diagnosis.acceptance_text import write_table
 from experimento.diagnosis.inspection import list_tables
 from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, RiskVerdict
 from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, find_proof, replay_proof
-from experimento.diagnosis.risk_text import format_note
+from experimento.diagnosis.report.acceptance_text import write_table
+from experimento.diagnosis.report.risk_text import format_note
 from experimento.diagnosis.stored_proof import read_proof
 from experimento.proof.model.harm import Harm
 from experimento.system.reading import System, parse_system

@@ -6,13 +6,13 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
-from experimento.diagnosis.assumptions import list_assumptions
-from experimento.diagnosis.error_text import list_unexamined_errors
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.diagnosis.patch_text import WEAK_BASELINES
+from experimento.diagnosis.report.assumptions import list_assumptions
+from experimento.diagnosis.report.error_text import list_unexamined_errors
+from experimento.diagnosis.report.patch_text import WEAK_BASELINES
+from experimento.diagnosis.report.risk_text import format_task_names
 from experimento.diagnosis.risk_rating import rate_after_proof
-from experimento.diagnosis.risk_text import format_task_names
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.row_harms import drop_isolation_doubts, drop_lone_abandoned_lock

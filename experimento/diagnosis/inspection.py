@@ -41,10 +41,10 @@ from experimento.journal.workers import (
     select_current_publishers,
     select_current_workers,
 )
-from experimento.system.application import get_declared_longest
 from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers
+from experimento.system.evidence.application import get_declared_longest
+from experimento.system.file.schema import Put
 from experimento.system.reading import System
-from experimento.system.schema import Put
 
 _MAX_NAMES = 5
 

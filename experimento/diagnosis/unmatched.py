@@ -13,8 +13,8 @@ from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
 from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import EffectDifference, name_effect
+from experimento.system.file.schema import ANY_CRASH
 from experimento.system.reading import System
-from experimento.system.schema import ANY_CRASH
 
 SENTENCES = {
     "unmatched": N_("En {key}, `{entry}` no coincide con nada."),

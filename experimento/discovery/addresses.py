@@ -15,8 +15,9 @@ from comun.secrets import MASK
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.processes.machine import LocalProcess, make_relative
-from experimento.system import env_file, sources
-from experimento.system.schema import Witness
+from experimento.system.evidence import sources
+from experimento.system.file import env_file
+from experimento.system.file.schema import Witness
 
 _TIMEOUT = 5.0  # seconds
 _MASK = f"{MASK}@"  # the login of an address in the journals

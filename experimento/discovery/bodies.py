@@ -11,8 +11,8 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.discovery.call import Call
 from experimento.discovery.words import UNSET, decode_latin1
-from experimento.system.http_request import FORM, read_upload
-from experimento.system.request_values import is_form_text
+from experimento.system.request.http_request import FORM, read_upload
+from experimento.system.request.request_values import is_form_text
 
 _BINARY = re.compile("[\0\ud800-\udfff]")
 _TEXT_TYPE = re.compile(r"^$|text/|json|xml|graphql|urlencoded", re.IGNORECASE)

@@ -22,12 +22,12 @@ from experimento.discovery.vault import Vault
 from experimento.discovery.words import UNSET
 from experimento.judgement.wording import capitalise_first
 from experimento.system import reading
-from experimento.system.answers import Answer
-from experimento.system.http_request import RequestTemplate
-from experimento.system.http_tables import HttpRequest, Setup
+from experimento.system.file.http_tables import HttpRequest, Setup
 from experimento.system.reading import System
-from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
-from experimento.system.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, send_with_redirects
+from experimento.system.request.answers import Answer
+from experimento.system.request.http_request import RequestTemplate
+from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
+from experimento.system.request.session import STEP_TIMEOUT, Credentials, Session, SetupFailed, send_with_redirects
 
 _KEEPING_THE_METHOD = (307, 308)  # any other redirect is the answer itself
 _PAGE_HEADERS = ("cookie", "authorization", "user-agent", "host")  # sent also with a request for the form's page

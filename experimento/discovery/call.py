@@ -11,8 +11,8 @@ from typing import Any
 
 from comun.inputs.variables import escape_literal, is_json_text
 from experimento.discovery.words import UNSET
-from experimento.system.http_request import FORM, get_header
-from experimento.system.request_values import (
+from experimento.system.request.http_request import FORM, get_header
+from experimento.system.request.request_values import (
     RequestPart,
     RequestValue,
     Rewrite,

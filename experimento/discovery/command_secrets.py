@@ -1,7 +1,7 @@
 """Replace the secrets of a shell command with `${VARIABLES}`, so that its programs still get the same arguments.
 
 The command is never written anew. A secret's first character becomes the variable, its others are deleted, and all the
-quotes stay. `experimento.system.shell` later quotes the value for that place.
+quotes stay. `experimento.system.file.shell` later quotes the value for that place.
 """
 
 import os
@@ -16,7 +16,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.variables import REFERENCE, VARIABLE
 from experimento.discovery.vault import Vault
-from experimento.system.shell import HERE_DOCUMENT, SCRIPT
+from experimento.system.file.shell import HERE_DOCUMENT, SCRIPT
 
 _FILLED = re.compile(rf"{REFERENCE.pattern}|\{{(?:id|prepared)\}}")  # by the suite, whatever the quotes
 _EXPANDED = re.compile(r"\$(?:[A-Za-z_]\w*|[\d@*#?$!-]|\{[^}]*\})", re.ASCII)  # by the shell

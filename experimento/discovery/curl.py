@@ -14,8 +14,8 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.discovery import bodies, words
 from experimento.discovery.call import Call
-from experimento.system.http_request import FORM
-from experimento.system.http_tables import METHODS
+from experimento.system.file.http_tables import METHODS
+from experimento.system.request.http_request import FORM
 
 _SHORT = {
     **{"X": "request", "H": "header", "d": "data", "F": "form", "b": "cookie", "u": "user", "A": "user-agent"},

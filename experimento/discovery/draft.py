@@ -28,7 +28,7 @@ from experimento.processes.machine import LocalProcess, make_relative
 from experimento.processes.titles import recover_process
 from experimento.proof.model.declarations import LONG_RUN
 from experimento.runs.latency import END_TO_END, GET
-from experimento.system.schema import derive_hop_name
+from experimento.system.file.schema import derive_hop_name
 
 _UTILISATION = 0.5  # share of the workers' capacity that the proposed load takes
 _FASTEST = 10  # requests per second

@@ -41,12 +41,12 @@ from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.judgement.wording import capitalise_first, explain_status_only
 from experimento.processes import machine
-from experimento.system import env_file
-from experimento.system.refusal_reason import RefusalKind, RefusalReason
-from experimento.system.request_fields import RequestField
-from experimento.system.request_values import RequestPart
-from experimento.system.scaffold import suggest_where
-from experimento.system.schema import MARK
+from experimento.system.file import env_file
+from experimento.system.file.scaffold import suggest_where
+from experimento.system.file.schema import MARK
+from experimento.system.request.refusal_reason import RefusalKind, RefusalReason
+from experimento.system.request.request_fields import RequestField
+from experimento.system.request.request_values import RequestPart
 
 _LOADER = "celery_accounting.loader:Loader"
 _PASSWORD_FIELD = re.compile(rb"""<input\b[^<>]*\btype\s*=\s*["']?password""", re.IGNORECASE)

@@ -24,10 +24,10 @@ from experimento.discovery.toml_editor import TomlEditor
 from experimento.discovery.vault import Vault
 from experimento.journal.trace import Trace
 from experimento.runs.records import RequestOutcome
-from experimento.system import env_file
-from experimento.system.answers import extract_value, is_accepting, read_answer
+from experimento.system.file import env_file
 from experimento.system.reading import System, parse_system
-from experimento.system.request_fields import list_fields
+from experimento.system.request.answers import extract_value, is_accepting, read_answer
+from experimento.system.request.request_fields import list_fields
 from experimento.system.suite import make_variable_lookup
 
 

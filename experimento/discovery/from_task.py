@@ -22,7 +22,7 @@ from experimento.discovery.reporter import Reporter
 from experimento.discovery.vault import Vault
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
-from experimento.system import env_file
+from experimento.system.file import env_file
 from experimento.system.preparation import TICK_WARNING
 
 

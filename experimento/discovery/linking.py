@@ -15,9 +15,9 @@ from comun.secrets import is_secret
 from experimento.discovery.call import Call, iter_json_leaves, mark_reference
 from experimento.discovery.vault import SCHEME
 from experimento.discovery.words import UNSET
-from experimento.system import cookies
-from experimento.system.request_values import RequestPart, RequestValue
-from experimento.system.session import parse_html_fields
+from experimento.system.request import cookies
+from experimento.system.request.request_values import RequestPart, RequestValue
+from experimento.system.request.session import parse_html_fields
 
 _CSRF = re.compile(r"csrf|xsrf|authenticity|verification_?token|^_token$", re.IGNORECASE)
 _TOKEN = re.compile(r"token|auth|jwt|session", re.IGNORECASE)

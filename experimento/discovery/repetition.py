@@ -16,9 +16,10 @@ from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.reporter import Reporter
 from experimento.journal.trace import Trace
+from experimento.system.file.schema import Put
 from experimento.system.reading import System
-from experimento.system.refusal_reason import RefusalKind
-from experimento.system.request_fields import (
+from experimento.system.request.refusal_reason import RefusalKind
+from experimento.system.request.request_fields import (
     RequestField,
     format_choices,
     format_names,
@@ -26,9 +27,8 @@ from experimento.system.request_fields import (
     list_names,
     select_fields,
 )
-from experimento.system.schema import Put
-from experimento.system.unique_fields import guess_unique_fields
-from experimento.system.variation import list_fixed_addresses, plan_variation
+from experimento.system.request.unique_fields import guess_unique_fields
+from experimento.system.request.variation import list_fixed_addresses, plan_variation
 
 AUTO = "auto"
 _FEW_VALUES = 100_000  # a long load may use them up

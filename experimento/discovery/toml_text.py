@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from experimento.system.scaffold import format_toml_value
+from experimento.system.file.scaffold import format_toml_value
 
 _WIDTH = 100  # characters from which a table gets one line per key
 

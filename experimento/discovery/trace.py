@@ -7,7 +7,7 @@ from comun.http.client import Response
 from comun.http.conditions import parse_json
 from comun.inputs.id_spelling import as_uuid, canonical
 from experimento.discovery.call import iter_json_leaves
-from experimento.system.answers import search_first_group
+from experimento.system.request.answers import search_first_group
 
 _UUID = r"[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}"
 _DISTINCTIVE = 8  # characters from which an id is recognised anywhere; `17` needs a telling name

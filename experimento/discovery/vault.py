@@ -12,7 +12,7 @@ from comun.inputs.variables import VARIABLE, escape_for_query, escape_literal
 from comun.secrets import is_secret, register
 from experimento.discovery.call import REFERENCE, Call, mark_reference
 from experimento.discovery.words import Lookup
-from experimento.system.request_values import RequestPart, RequestValue
+from experimento.system.request.request_values import RequestPart, RequestValue
 
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
 _SHORTEST_IN_PATH = 12  # characters; `/auth/login` holds no secret

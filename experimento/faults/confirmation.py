@@ -13,7 +13,7 @@ from comun.http.errors import describe
 from comun.i18n.language import _
 from experimento.processes.waiting import wait_until
 from experimento.system.commands import run_fault_command
-from experimento.system.fault_tables import CommandFault
+from experimento.system.file.fault_tables import CommandFault
 
 _URL_TIMEOUT = 2.0  # seconds; a paused component accepts connections and never answers
 _COMMAND_TIMEOUT = 5.0  # seconds

@@ -36,8 +36,8 @@ from experimento.runs.detection import Observations, ObstacleCode
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.verdict import PLAIN_FAILURE
-from experimento.system.fault_tables import COMPONENT, Monitor
-from experimento.system.monitor_api import MonitorApi
+from experimento.system.evidence.monitor_api import MonitorApi
+from experimento.system.file.fault_tables import COMPONENT, Monitor
 from experimento.workload.load import MonotonicClock
 
 _GROWTH = 1.1  # of the records between two judgements, which keeps their total cost linear

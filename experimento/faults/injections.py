@@ -32,7 +32,7 @@ from experimento.processes.waiting import wait_until
 from experimento.runs import records
 from experimento.supervision import rollback
 from experimento.supervision.protection import signal_process
-from experimento.system.deploys import record_deploy
+from experimento.system.evidence.deploys import record_deploy
 
 QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take effect
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled

@@ -6,7 +6,7 @@ from celery_accounting.event import Event, Kind
 from experimento.account.directory import resolve_requests
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import find_request
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 
 _MIN_QUEUE_TIME = 250_000  # queue time in microseconds that shows a message was waiting for a worker
 

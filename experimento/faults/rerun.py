@@ -11,7 +11,7 @@ from experimento.faults.report import count_deciding_repetitions
 from experimento.faults.runner import FaultRun
 from experimento.judgement.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Verdict
-from experimento.system.fault_tables import MOST_REPETITIONS
+from experimento.system.file.fault_tables import MOST_REPETITIONS
 
 _MARGIN = 1.2  # of a sample's size
 _AFTER_INJECTION = 0.7  # share of the load that follows the injection

@@ -43,7 +43,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.supervision import fault_events, rollback
 from experimento.supervision.running import find
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock

@@ -19,7 +19,7 @@ from experimento.processes.instance import BROKER
 from experimento.processes.local import LocalInstance
 from experimento.processes.machine import DENIED, LocalProcess
 from experimento.processes.setup_files import list_assigned_variables, list_self_loaded_variables, read_setup_values
-from experimento.system import env_file
+from experimento.system.file import env_file
 
 
 class RebuiltEnvironment(NamedTuple):

@@ -17,8 +17,8 @@ from experimento.processes.machine import LocalProcess
 from experimento.processes.pids import find_main_pids, find_pids, find_top_pid, match_pid
 from experimento.supervision.protection import list_descendants
 from experimento.system import containers
+from experimento.system.file.schema import Process
 from experimento.system.reading import System
-from experimento.system.schema import Process
 
 
 def list_application_tables(system: System) -> list[Process]:

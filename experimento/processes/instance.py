@@ -16,8 +16,8 @@ from experimento.journal.containers import mark_ended
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
 from experimento.supervision import rollback
+from experimento.system.file.schema import Process
 from experimento.system.reading import System
-from experimento.system.schema import Process
 
 BROKER = "broker"  # the name of the broker's `[[process]]`
 KILL_TIMEOUT = 10.0  # seconds for a process to disappear after SIGKILL

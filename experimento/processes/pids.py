@@ -24,8 +24,8 @@ from experimento.processes.spared import (
     list_spared_matches,
 )
 from experimento.supervision.protection import list_descendants
+from experimento.system.file.schema import Process
 from experimento.system.reading import System
-from experimento.system.schema import Process
 
 _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes
 _TIMEOUT = 10.0  # seconds to wait for systemctl or docker

@@ -18,7 +18,7 @@ from comun.reasons import reason
 from comun.secrets import mask
 from comun.shell import running_command
 from comun.text import SHOWN, clean
-from experimento.system import shell
+from experimento.system.file import shell
 
 COMMAND_TIMEOUT = 120.0  # seconds for one command
 _TAIL = 1_048_576  # bytes that are read from the end of a command's output

@@ -15,8 +15,8 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.containers import Container, ContainerProcess, ProcessId
 from experimento.system.commands import CommandFailed, run_fault_command
+from experimento.system.file.schema import Process
 from experimento.system.reading import System
-from experimento.system.schema import Process
 
 EXEC_TIMEOUT = 30.0  # seconds
 # Linux shows a namespace's inode in fdinfo from 5.14 on; before that it takes `readlink`.

@@ -9,10 +9,10 @@ from comun.errors import ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.secrets import mask
 from experimento.system.commands import run_fault_command
-from experimento.system.http_request import fill_placeholders
+from experimento.system.file.schema import PREPARED
+from experimento.system.file.shell import is_plain_word
 from experimento.system.reading import System
-from experimento.system.schema import PREPARED
-from experimento.system.shell import is_plain_word
+from experimento.system.request.http_request import fill_placeholders
 
 TICK_WARNING = N_(
     "Un tic actúa sobre todas las filas pendientes, y muchas tareas periódicas borran datos. Use una base de datos "

@@ -18,15 +18,15 @@ from comun.inputs.variables import Lookup
 from comun.secrets import mask
 from comun.text import clean
 from experimento.account.structure import DeclaredTask
-from experimento.system import env_file, expansion, shell
-from experimento.system.http_request import get_header
-from experimento.system.http_tables import HttpRequest
-from experimento.system.request_fields import list_fields, select_fields
-from experimento.system.schema import DEFAULT_BROKER, Experiment
+from experimento.system.file import env_file, expansion, shell
+from experimento.system.file.http_tables import HttpRequest
+from experimento.system.file.schema import DEFAULT_BROKER, Experiment
+from experimento.system.request.http_request import get_header
+from experimento.system.request.request_fields import list_fields, select_fields
 
 if TYPE_CHECKING:
     from comun.brokers.address import BrokerAddress
-    from experimento.system.session import Session
+    from experimento.system.request.session import Session
 
 _DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 
@@ -44,7 +44,7 @@ class System:
     @property
     def session(self) -> "Session":
         """The login that this system's requests and witnesses share. It is opened on first use."""
-        from experimento.system.session import Session  # noqa: PLC0415 aiohttp takes a tenth of a second
+        from experimento.system.request.session import Session  # noqa: PLC0415 aiohttp takes a tenth of a second
 
         if not self._sessions:
             self._sessions.append(Session(self.tables.setup, self.folder, self.secrets))

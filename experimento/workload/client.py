@@ -19,10 +19,10 @@ from comun.text import clean
 from experimento.journal.tail import JournalTail
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
-from experimento.system import answers
-from experimento.system.answers import REASON_KEPT, Answer, describe_client_limit
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
+from experimento.system.request import answers
+from experimento.system.request.answers import REASON_KEPT, Answer, describe_client_limit
 from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
 
 GRACE = 2.0  # seconds to wait for a service that publishes after it has answered

@@ -33,10 +33,10 @@ from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
-from experimento.system.evidence import Evidence, make_evidence
+from experimento.system.evidence.interface import Evidence, make_evidence
+from experimento.system.evidence.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.system.reading import System
 from experimento.system.suite_address import is_local_url
-from experimento.system.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.workload.arrivals import Window
 from experimento.workload.execution import BatchCallback, LoadResult, execute_load, list_generator_warnings
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.render import render_text
+from experimento.diagnosis.report.render import render_text
 from experimento.exits import Exit
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant

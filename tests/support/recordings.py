@@ -17,8 +17,8 @@ import pytest
 from comun.i18n.language import use_language
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
-from experimento.diagnosis.render import render_text
 from experimento.diagnosis.replay import replay_proof
+from experimento.diagnosis.report.render import render_text
 from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys, read_proof, write_proof
 from experimento.system.reading import read_system
 from tests.support.accounted import ROOT

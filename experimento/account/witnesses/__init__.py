@@ -1,1 +1,1 @@
-"""Witnesses: sources that confirm the effect of a request. Add one here, with a row in `system/sources.py`."""
+"""Witnesses: sources that confirm the effect of a request. Add one here, with a row in `system/evidence/sources.py`."""

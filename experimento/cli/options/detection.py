@@ -17,7 +17,7 @@ from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, MetricKi
 from experimento.output.terminal import echo
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
-from experimento.system.fault_tables import MOST_REPETITIONS, Monitor
+from experimento.system.file.fault_tables import MOST_REPETITIONS, Monitor
 from experimento.system.reading import System
 
 _LEAST_WATCH = 30.0  # seconds without a fault in which a run of default length counts false alarms

@@ -14,7 +14,7 @@ from comun.inputs.text_reader import MIB, decode_line, detect_encoding
 from comun.secrets import mask
 from comun.shell import end_command, start_command
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
-from experimento.system import shell
+from experimento.system.file import shell
 
 _HISTORY = MIB  # bytes of an existing log that are read for the monitor's initial state
 _CHUNK = 4 * MIB  # bytes read in one poll

@@ -13,8 +13,8 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
-from experimento.system.fault_tables import Monitor
-from experimento.system.monitor_api import MonitorApi, NotFound
+from experimento.system.evidence.monitor_api import MonitorApi, NotFound
+from experimento.system.file.fault_tables import Monitor
 
 TIMEOUT = 10.0  # seconds for one reading
 

@@ -6,7 +6,7 @@ from typing import Self
 
 from celery_accounting.effects.record import EffectKind
 from experimento.proof.model.names import Guess
-from experimento.system.schema import Application, Treatment
+from experimento.system.file.schema import Application, Treatment
 
 LONG_RUN = 1.0  # seconds from which a measured task counts as long
 

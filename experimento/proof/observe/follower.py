@@ -35,7 +35,7 @@ from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Re
 from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.trailing import TrailingWork
 from experimento.proof.planning import plan_crashes, plan_web_faults
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
 

@@ -19,7 +19,7 @@ from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.request_log import RequestLog
 from experimento.proof.observe.sending import Reply
 from experimento.proof.observe.siblings import Siblings
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread

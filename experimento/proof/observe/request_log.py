@@ -18,7 +18,7 @@ from experimento.proof.model.recording import mask_ignored
 from experimento.proof.observe.clocks import ClockAligner
 from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.siblings import Siblings, has_publisher_journal
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 
 REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`
 

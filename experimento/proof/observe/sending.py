@@ -8,11 +8,11 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.proof.observe.in_worker import publish_in_worker
 from experimento.runs.records import Record, RequestOutcome
-from experimento.system.answers import Answer, is_accepting
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
-from experimento.system.refusal_reason import RefusalKind, RefusalReason, read_refusal
-from experimento.system.session import SetupFailed
+from experimento.system.request.answers import Answer, is_accepting
+from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
+from experimento.system.request.session import SetupFailed
 from experimento.workload.client import fetch_one_answer
 
 _REDIRECTS = range(300, 400)

@@ -10,10 +10,10 @@ from redis.exceptions import TimeoutError as RedisTimeout
 
 from comun.errors import SuiteError
 from comun.shell import read_output_async, start_command_async
-from experimento.system.answers import Answer
-from experimento.system.http_request import fill_placeholders
 from experimento.system.preparation import fill_arguments
 from experimento.system.reading import System
+from experimento.system.request.answers import Answer
+from experimento.system.request.http_request import fill_placeholders
 from experimento.workload.transports.publisher import TaskPublisher
 
 _THREADS = 64  # publisher threads

@@ -11,10 +11,10 @@ from comun.http.client import REDIRECTS, Response, request
 from comun.http.client import parse_url as prepare
 from comun.http.connection import Connection, Destination
 from comun.secrets import mask
-from experimento.system.answers import Answer
-from experimento.system.http_request import RequestTemplate
-from experimento.system.schema import Put
-from experimento.system.session import Credentials, Session
+from experimento.system.file.schema import Put
+from experimento.system.request.answers import Answer
+from experimento.system.request.http_request import RequestTemplate
+from experimento.system.request.session import Credentials, Session
 
 __all__ = ["BODY_READ", "HttpTransport", "HttpTransportFactory", "prepare"]
 

@@ -12,9 +12,9 @@ from contextlib import ExitStack, closing
 from typing import NamedTuple
 
 from comun.config.settings import variable
-from experimento.diagnosis import render
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
-from experimento.diagnosis.patch_text import SENTENCES
+from experimento.diagnosis.report import render
+from experimento.diagnosis.report.patch_text import SENTENCES
 from experimento.output.terminal import WIDE, make_literal_console
 from experimento.system.reading import read_system
 from tests.support.delivery.deployment import Deployment, RabbitBroker, RedisBroker

@@ -8,8 +8,8 @@ from comun.causes import Cause, Code
 from comun.config.targets import Conditions
 from comun.http.conditions import MISSING, check_body, check_certificate, check_latency, json_matches, value_at
 from experimento.runs.records import RequestOutcome
-from experimento.system.answers import Answer, read_answer
-from experimento.system.schema import Request
+from experimento.system.file.schema import Request
+from experimento.system.request.answers import Answer, read_answer
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel
 from experimento.workload.next_step import describe_next_step

@@ -27,7 +27,7 @@ from experimento.exits import Exit
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from experimento.runs import records, run_folder
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import PreparedRun, RunSpec

@@ -26,7 +26,7 @@ from experimento.account.witnesses.url import make_url_witness
 from experimento.journal.reader import Journals
 from experimento.runs import records
 from experimento.runs.records import Record
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import System, read_system
 from experimento.workload.client import send_one_request
 from experimento.workload.load import ClosedModel, LoadGenerator

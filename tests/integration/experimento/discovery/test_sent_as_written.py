@@ -17,7 +17,9 @@ from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser
 from experimento.discovery.vault import Vault
 from experimento.faults.observers.url import StateUrl
-from experimento.system import env_file, reading, sources
+from experimento.system import reading
+from experimento.system.evidence import sources
+from experimento.system.file import env_file
 from experimento.workload.client import send_one_request
 from tests.support import forks
 from tests.support.accounted import ROOT

@@ -14,7 +14,7 @@ from experimento.journal.containers import Container, ContainerProcess
 from experimento.processes.find import require_instance
 from experimento.processes.restarter import Restarter
 from experimento.system import containers
-from experimento.system.schema import Process
+from experimento.system.file.schema import Process
 from tests.support import compose
 from tests.support.composed import COMPOSE, USER, composed_app, list_commands
 from tests.support.crashed import _format_table

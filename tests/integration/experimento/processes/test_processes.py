@@ -23,7 +23,7 @@ from experimento.faults.runner import run_fault
 from experimento.faults.sandbox import Sandbox
 from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
-from experimento.system.schema import Process
+from experimento.system.file.schema import Process
 from tests.support.forks import Fork
 from tests.support.waiting import is_gone, wait_until
 

@@ -17,8 +17,8 @@ from experimento.processes.spared import NamesProtectedProcess
 from experimento.supervision import rollback
 from experimento.supervision.protection import signal_process
 from experimento.supervision.terminals import parse_shell_call
+from experimento.system.file.schema import Process
 from experimento.system.reading import parse_system
-from experimento.system.schema import Process
 from tests.support.waiting import is_gone, wait_until
 
 ON_TERMINAL = "import os, sys; os.login_tty(0); os.execvp(sys.argv[1].lstrip('-'), sys.argv[1:])"

@@ -13,9 +13,9 @@ from comun.config.settings import ROOT
 from experimento.cli import load
 from experimento.exits import Exit
 from experimento.reports import advice, formats
-from experimento.system.answers import Answer, read_answer
+from experimento.system.file.schema import Request
 from experimento.system.reading import read_system
-from experimento.system.schema import Request
+from experimento.system.request.answers import Answer, read_answer
 from experimento.workload.load import OpenModel
 from experimento.workload.next_step import describe_next_step
 from experimento.workload.run import RunSpec

@@ -13,7 +13,7 @@ from comun.store import receptor_choice
 from experimento.runs.events import Event, EventKind
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.running import Running, publish, take_lock
-from experimento.system.suite_evidence import SuiteEvidence
+from experimento.system.evidence.suite_evidence import SuiteEvidence
 from tests.support.stub import Handler, serving
 
 START, END = 1_790_000_000_000_000, 1_790_000_060_000_000

@@ -236,7 +236,7 @@ def test_a_defect_of_the_generator_is_raised_and_not_counted_as_a_failure(monkey
     def broken(*_: object) -> None:
         raise ZeroDivisionError
 
-    monkeypatch.setattr("experimento.system.answers.read_answer", broken)
+    monkeypatch.setattr("experimento.system.request.answers.read_answer", broken)
     with serving() as stub, pytest.raises(ZeroDivisionError):
         put_on(stub.url, ClosedModel(3, 3, 0))
 

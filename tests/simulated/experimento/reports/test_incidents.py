@@ -10,7 +10,7 @@ from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
 from experimento.runs import detection, run_folder
-from experimento.system.monitor_api import MonitorApi
+from experimento.system.evidence.monitor_api import MonitorApi
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 

@@ -14,8 +14,8 @@ from experimento.account.outcomes import BrokerSnapshot, Outcome, Reason
 from experimento.exits import Exit
 from experimento.journal.tasks import Stage
 from experimento.reports import account
-from experimento.system.schema import WITNESS_KINDS
-from experimento.system.sources import EFFECT_READERS
+from experimento.system.evidence.sources import EFFECT_READERS
+from experimento.system.file.schema import WITNESS_KINDS
 from tests.unit.experimento.account.test_account import ALIVE, WHOLE, made, on
 
 RUN, FAILS, KILLED = "received started finished", "published received started failed", "published received started"

@@ -35,7 +35,10 @@ experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
 from experimento.causes.model import Expected
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history, model, render, risks as predictions
+from experimento.diagnosis import history
+from experimento.diagnosis import model
+from experimento.diagnosis.report import render
+from experimento.diagnosis import risks as predictions
 from experimento.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
 

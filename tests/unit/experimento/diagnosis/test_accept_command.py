@@ -16,7 +16,7 @@ from comun.errors import ConfigurationError
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.cli.accept import _print_findings, command
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.adoption import Adoption, collect_parts, plan_adoption
 from experimento.diagnosis.harms import list_harms
@@ -24,6 +24,7 @@ from experimento.diagnosis.inspection import list_tables
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import replay_proof
+from experimento.diagnosis.report import render
 from experimento.exits import Exit
 from experimento.proof.model.harm import LOSSES_AFTER_ERROR
 from experimento.proof.model.row import ErrorOutcome

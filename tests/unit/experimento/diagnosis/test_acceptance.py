@@ -12,12 +12,13 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.inspection import list_tables
 from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.ranking import rank_findings
+from experimento.diagnosis.report import render
 from experimento.diagnosis.risks import list_risks
 from experimento.exits import Exit
 from experimento.journal.workers import TaskSettings

@@ -12,11 +12,12 @@ from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history, render
-from experimento.diagnosis.error_text import tabulate_changed_errors
+from experimento.diagnosis import history
 from experimento.diagnosis.model import RiskState, choose_exit_code, judge_risks
 from experimento.diagnosis.ranking import list_places, rank_findings
-from experimento.diagnosis.risk_text import NOTES
+from experimento.diagnosis.report import render
+from experimento.diagnosis.report.error_text import tabulate_changed_errors
+from experimento.diagnosis.report.risk_text import NOTES
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.exits import Exit
 from experimento.proof.estimate import describe_plan

@@ -13,11 +13,12 @@ from comun.i18n.language import use_language
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.assembly import add_usual_effects, set_aside_unexamined
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
+from experimento.diagnosis.report import render
 from experimento.diagnosis.risk_rating import rate_after_proof, rate_risk
 from experimento.diagnosis.risks import list_risks
 from experimento.diagnosis.source import SourceExcerpt

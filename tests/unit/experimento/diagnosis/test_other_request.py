@@ -9,7 +9,7 @@ from experimento.causes.model import Fact
 from experimento.diagnosis.inspection import identify_entry_point
 from experimento.diagnosis.model import Risk
 from experimento.proof.model.row import ErrorOutcome
-from experimento.system.schema import Put
+from experimento.system.file.schema import Put
 from tests.unit.experimento.diagnosis.test_acceptance import MAIL, PING, SQL
 from tests.unit.experimento.diagnosis.test_errors import fail, judge_errors
 from tests.unit.experimento.diagnosis.test_high_findings import render_in_english

@@ -7,8 +7,9 @@ import pytest
 from celery_accounting.event import Event
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment, Expected
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.planning import plan_patch
+from experimento.diagnosis.report import render
 from experimento.diagnosis.risks import list_risks
 from experimento.journal.timings import Timing, measure_timings
 from experimento.journal.workers import Beat, Configuration, Publisher, TaskSettings, select_current_publishers

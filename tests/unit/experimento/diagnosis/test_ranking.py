@@ -9,9 +9,10 @@ from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import list_places, rank_findings
+from experimento.diagnosis.report import render
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit

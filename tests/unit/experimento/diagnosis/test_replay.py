@@ -12,7 +12,7 @@ from celery_accounting.effects.record import EffectKind
 from comun.errors import ConfigurationError
 from experimento.cli.diagnose import command
 from experimento.diagnosis import history
-from experimento.diagnosis.before_after import format_time
+from experimento.diagnosis.report.before_after import format_time
 from experimento.diagnosis.stored_proof import EVIDENCE, read_proof, write_proof
 from experimento.exits import Exit
 from experimento.proof.judge.verdict import judge_trial

@@ -14,10 +14,11 @@ from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.cli import report as report_cli
-from experimento.diagnosis import history, render
-from experimento.diagnosis import render as wording
+from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose_exit_code, judge_risks
 from experimento.diagnosis.patch import Patch, Snippet
+from experimento.diagnosis.report import render
+from experimento.diagnosis.report import render as wording
 from experimento.exits import Exit
 from experimento.output.terminal import WIDE, make_literal_console
 from experimento.proof.model.severity import Damage, Occasion, Rating

@@ -15,9 +15,9 @@ from experimento.discovery.toml_text import format_table
 from experimento.discovery.vault import Vault
 from experimento.processes.command_line import build_pattern, build_start_command
 from experimento.processes.machine import LocalProcess
-from experimento.system import env_file
-from experimento.system.http_request import fill_placeholders
+from experimento.system.file import env_file
 from experimento.system.reading import parse_system
+from experimento.system.request.http_request import fill_placeholders
 
 ROUNDS = 4
 RECORDER = '#!/bin/sh\nprintf "[%s]" "$@"; /usr/bin/env; /bin/cat\n'

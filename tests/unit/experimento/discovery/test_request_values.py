@@ -14,8 +14,8 @@ from experimento.discovery.call import Call
 from experimento.discovery.trace import locate_id
 from experimento.discovery.vault import Vault
 from experimento.system import reading
-from experimento.system.answers import Answer, read_answer
-from experimento.system.schema import Request
+from experimento.system.file.schema import Request
+from experimento.system.request.answers import Answer, read_answer
 
 JWT = "eyJhbGciOiJub25lIn0.eyJzdWIiOiJoaWRkZW4ifQ.hidden"
 NEW_JWT = JWT.replace("hidden", "new")

@@ -17,7 +17,7 @@ from experimento.faults.observers import ReportedState
 from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
 from experimento.faults.observers.url import StateUrl, SuiteTarget, classify_response
 from experimento.faults.target import FaultScope
-from experimento.system.fault_tables import Monitor
+from experimento.system.file.fault_tables import Monitor
 from tests.support.waiting import free_port, wait_until
 
 PATTERNS = StatePatterns("^réplica caída$", "réplica activa")

@@ -11,8 +11,9 @@ from celery_accounting.event import Event
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.trials import Trial
-from experimento.diagnosis import crash_table, history, render
+from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
+from experimento.diagnosis.report import crash_table, render
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain

@@ -10,11 +10,11 @@ from celery_accounting.faults import MAX_ATTEMPTS, Fault, FaultEvent, FaultEvent
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import apply_acceptances
-from experimento.diagnosis.assumptions import list_assumptions
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
-from experimento.diagnosis.render import render_text
 from experimento.diagnosis.replay import NeedsNewTrials
+from experimento.diagnosis.report.assumptions import list_assumptions
+from experimento.diagnosis.report.render import render_text
 from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import RecordedFailure
 from experimento.proof.judge.model import Handling
@@ -27,7 +27,7 @@ from experimento.proof.model.names import Guess
 from experimento.proof.model.row import NextTick
 from experimento.proof.shared_trials import is_claim_standing, plan_shared_deploys
 from experimento.proof.wording import describe_noted_error
-from experimento.system.schema import Application
+from experimento.system.file.schema import Application
 from tests.support.recordings import list_recordings, load_recording
 from tests.support.trials import TASK, call, insert, make_trial, update
 from tests.unit.experimento.proof.test_severity import make_usual, time_run

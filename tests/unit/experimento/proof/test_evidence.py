@@ -15,8 +15,8 @@ from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.sending import LockedOut, RateLimited, Refused, Reply, Unreachable
 from experimento.runs.records import Record, RequestOutcome
-from experimento.system.answers import Answer
 from experimento.system.reading import read_system
+from experimento.system.request.answers import Answer
 from tests.support.trials import call, insert, make_trial
 from tests.unit.experimento.diagnosis.test_acceptance import harm
 

@@ -7,7 +7,7 @@ import pytest
 from celery_accounting.effects.record import CURRENT_VALUE, Action, RowChange
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
-from experimento.diagnosis.render import render_text
+from experimento.diagnosis.report.render import render_text
 from experimento.proof.judge.verdict import judge_trial
 from tests.support.trials import call, insert, judge_effects, make_trial, save, update
 

@@ -21,7 +21,7 @@ from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import LedgerUnreadable, Trail
-from experimento.system.suite_evidence import SuiteNotLocal
+from experimento.system.evidence.suite_evidence import SuiteNotLocal
 from experimento.workload.run import conclude_run
 from tests.support.made_run import START, make_run, reconcile, write_run
 

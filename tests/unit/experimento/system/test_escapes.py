@@ -9,7 +9,7 @@ import pytest
 
 from comun.inputs.variables import escape_literal, substitute
 from experimento.system import reading
-from experimento.system.http_request import RequestTemplate
+from experimento.system.request.http_request import RequestTemplate
 from experimento.workload.transports.command_and_task import CommandTransport
 
 VARIABLES = {"X": "5", "KEY": "a/{id}+"}

@@ -10,10 +10,10 @@ from comun.config.settings import ROOT
 from comun.errors import ConfigurationError
 from comun.http.conditions import value_at
 from experimento.runs.records import RequestOutcome
-from experimento.system.answers import Answer, read_answer
+from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
+from experimento.system.file.schema import Experiment, Request, derive_hop_name, derive_hop_names
 from experimento.system.reading import System, read_system
-from experimento.system.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
-from experimento.system.schema import Experiment, Request, derive_hop_name, derive_hop_names
+from experimento.system.request.answers import Answer, read_answer
 from tests.support.monitored import monitor_at
 
 EXPERIMENTS = [path for folder in ("system", "faults") for path in (ROOT / "experimento" / folder).rglob("*.toml")]

@@ -11,9 +11,9 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.account.witnesses.databases import query_rows
+from experimento.system.file.scaffold import Operation, render_starter_file
+from experimento.system.file.schema import Experiment
 from experimento.system.reading import read_system
-from experimento.system.scaffold import Operation, render_starter_file
-from experimento.system.schema import Experiment
 
 LEAST = 'name = "shop"\n[put]\nurl = "http://shop/orders/{id}"\n'
 VALUE = "a  b'c\"d $(touch ran) `touch ran` \\ $HOME *;&|#?/@:%ñ"

@@ -4,7 +4,7 @@ from celery_accounting.event import compose
 from comun.config.settings import Settings
 from experimento.account.accounting import build_account
 from experimento.account.outcomes import BrokerSnapshot
-from experimento.system.application import ApplicationEvidence
+from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 
 

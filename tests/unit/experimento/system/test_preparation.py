@@ -5,9 +5,9 @@ import json
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.system.http_request import RequestTemplate
 from experimento.system.preparation import fill_arguments, prepare_request
 from experimento.system.reading import parse_system
+from experimento.system.request.http_request import RequestTemplate
 from experimento.workload.client import send_one_request
 
 

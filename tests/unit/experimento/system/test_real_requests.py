@@ -6,11 +6,11 @@ from yarl import URL
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
-from experimento.system import env_file
-from experimento.system.answers import Answer, read_answer
-from experimento.system.cookies import CookieJar
+from experimento.system.file import env_file
+from experimento.system.file.schema import Request
 from experimento.system.reading import parse_system
-from experimento.system.schema import Request
+from experimento.system.request.answers import Answer, read_answer
+from experimento.system.request.cookies import CookieJar
 
 PUT = "name = 'a'\n[put]\nurl = 'http://a/'\n"
 STEP = "[[setup]]\nurl = 'http://a/login'\n"

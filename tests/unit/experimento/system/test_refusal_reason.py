@@ -6,8 +6,8 @@ import pytest
 from werkzeug.exceptions import BadRequest, TooManyRequests
 
 from comun.secrets import register
-from experimento.system.answers import Answer
-from experimento.system.refusal_reason import RefusalKind, read_refusal
+from experimento.system.request.answers import Answer
+from experimento.system.request.refusal_reason import RefusalKind, read_refusal
 
 TAKEN = "That name is already taken."
 PAGE = """<!doctype html><title>Duplicate an order</title><script>var csrf = "<p class=error>x</p>"</script>

@@ -10,11 +10,11 @@ import pytest
 from comun.errors import ConfigurationError
 from comun.inputs.variables import escape_literal
 from experimento.discovery.repetition import advise_choosing_fields, choose_field_names, list_likely_fields
-from experimento.system import fresh_values
-from experimento.system.http_request import RequestTemplate
+from experimento.system.file.schema import Put
 from experimento.system.reading import parse_system
-from experimento.system.schema import Put
-from experimento.system.shapes import Shape
+from experimento.system.request import fresh_values
+from experimento.system.request.http_request import RequestTemplate
+from experimento.system.request.shapes import Shape
 
 URL = "http://shop.test/api/admin/users"
 

@@ -11,8 +11,8 @@ from comun.i18n import language
 from comun.i18n.figures import THIN, percent
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
-from experimento.system.answers import Answer, read_answer
-from experimento.system.schema import Id, Request
+from experimento.system.file.schema import Id, Request
+from experimento.system.request.answers import Answer, read_answer
 from experimento.system.suite import complete_status_url
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.client import LoadClient, classify_error, make_fifo_pool

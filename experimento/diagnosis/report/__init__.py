@@ -1,0 +1,1 @@
+"""Present a diagnosis. `render` builds the document from the other modules' parts."""

@@ -1,0 +1,94 @@
+"""List what a proof measured or guessed, with the entries of `[app]` that would settle it."""
+
+import json
+from collections.abc import Iterable, Iterator, Sequence
+
+from celery_accounting.effects.digests import NULL
+from celery_accounting.effects.record import EffectKind
+from comun.i18n.language import N_, _
+from comun.text import clean
+from experimento.causes.model import Fact
+from experimento.diagnosis.report.risk_text import format_setting, format_task_names, quote
+from experimento.output.document import Code, Paragraph, Section
+from experimento.proof.compare.claims import Claims
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.occasion import is_long_task, measure_task
+from experimento.proof.model.declarations import LONG_RUN
+from experimento.proof.model.names import Guess
+from experimento.proof.model.points import name_effect
+from experimento.proof.model.recording import list_effects
+
+MEASURED = "measured_tasks"
+_SENTENCES = {
+    MEASURED: N_("Para que la gravedad no dependa de la velocidad de esta máquina, ponga en `[app]`:"),
+    "ran_long": N_("En `brief_tasks`, pero tardó 1 s o más: {tasks}."),
+    "quick_mocks": N_(
+        "Cuenta como breve, pero llama a un servicio o a un programa: {tasks}. Si el real es más lento, va en "
+        "`long_tasks`."
+    ),
+    "guessed_payment": N_("Parecen pagos. Si alguno no lo es, ponga su línea en `[app]`:"),
+    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si alguno no lo es, ponga su línea en `[app]`:"),
+    "guessed_work": N_("No parecen pagos. Si alguno lo es, ponga su línea en `[app]`:"),
+    "guessed_column": N_(
+        "Parecen guardar un fallo, la hora de un reintento o la de la última escritura. Si alguna columna guarda "
+        "otra cosa, ponga su línea en `[app]`:"
+    ),
+}
+_COLUMN_GUESSES = (Guess.FAILURE, Guess.RETRY_TIME, Guess.LAST_WRITE)
+
+
+def build_assumptions(facts: Sequence[Fact]) -> Section:
+    blocks: list[Paragraph | Code] = []
+    for code in _SENTENCES:
+        if group := [fact for fact in facts if fact.code == code]:
+            blocks.append(Paragraph([quote(format_setting(group[0], _SENTENCES))]))
+        if entries := [clean(str(fact.values["entry"]), 10_000) for fact in group if "entry" in fact.values]:
+            blocks.append(Code("\n".join(entries), "toml"))
+    return Section(_("Supuestos"), blocks)
+
+
+def list_assumptions(usual: UsualRequest) -> tuple[Fact, ...]:
+    return (*_list_durations(usual), *_list_guesses(usual), *_list_column_guesses(usual))
+
+
+def _list_durations(usual: UsualRequest) -> Iterator[Fact]:
+    declared = usual.declared.is_long_by_task
+    tasks = {task for task in usual.runs if not task.startswith("celery.")}
+    for key, is_long in (("long_tasks", True), ("brief_tasks", False)):
+        names = {task for task in (*tasks, *declared) if is_long_task(task, usual) is is_long}
+        if names.difference(declared):
+            yield Fact.of(MEASURED, entry=f"{key} = {_spell(sorted(names))}")
+    brief_tasks = sorted(task for task in tasks if not is_long_task(task, usual))
+    if slow_tasks := [task for task in brief_tasks if measure_task(task, usual) >= LONG_RUN]:
+        yield Fact.of("ran_long", tasks=format_task_names(slow_tasks))
+    if callers := [task for task in brief_tasks if task not in slow_tasks and _calls_outside(task, usual)]:
+        yield Fact.of("quick_mocks", tasks=format_task_names(callers))
+
+
+def _calls_outside(task: str, usual: UsualRequest) -> bool:
+    return any(call.kind in (EffectKind.HTTP, EffectKind.PROCESS) for call in list_effects(usual.last.list_calls(task)))
+
+
+def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
+    for name, effect in {name_effect(effect.kind, effect.target): effect for effect in usual.list_effects()}.items():
+        if usual.declared.find_treatment(effect.kind, effect.target):
+            continue
+        key = f"treat_as.{_spell(name)}"
+        if name in usual.payments:
+            yield Fact.of("guessed_payment", entry=f'{key} = "work"')
+        elif name in usual.bookkeeping:
+            yield Fact.of("guessed_bookkeeping", entry=f'{key} = "work"')
+        elif effect.kind is EffectKind.HTTP:
+            yield Fact.of("guessed_work", entry=f'{key} = "payment"')
+
+
+def _list_column_guesses(usual: UsualRequest) -> Iterator[Fact]:
+    """Yield the guesses about columns that a request leaves empty, since a handler or a repeat may fill those."""
+    empty_cells = {write.name: write for write in Claims(usual.list_effects()).standing if NULL in write.value}
+    for name, cell in empty_cells.items():
+        if any(usual.declared.guess_column(guess, cell.table, cell.column) for guess in _COLUMN_GUESSES):
+            yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name_effect(EffectKind.SQL, name))} = "work"')
+
+
+def _spell(value: Iterable[str]) -> str:
+    return json.dumps(value, ensure_ascii=False)

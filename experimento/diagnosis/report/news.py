@@ -1,0 +1,183 @@
+"""Say which findings have been fixed since an earlier diagnosis, and which are new.
+
+What either diagnosis did not try, did not decide, accepted or ignored is neither.
+"""
+
+from collections.abc import Hashable, Iterable, Iterator, Sequence
+
+from comun.i18n.language import _
+from experimento.diagnosis.harms import list_accepted_harms, list_harms
+from experimento.diagnosis.model import NO_WEB_ERRORS, UNCRASHED, DiagnosisReport, Risk
+from experimento.diagnosis.ranking import RankedFinding, rank_findings
+from experimento.diagnosis.report.findings_text import name_finding, summarize_finding
+from experimento.diagnosis.report.risk_text import label_texts, quote
+from experimento.output.document import Marked, Text, Tone
+from experimento.proof.model.harm import Harm, HarmKind
+from experimento.proof.model.points import CrashPoint, name_effect
+from experimento.proof.model.severity import Occasion, Severity
+
+_OMISSIONS = (*NO_WEB_ERRORS, "no_web", "silent_web", "no_effects", "ignored_tasks")
+_ALWAYS_TRIED = (Occasion.OUTSIDE_CALL, Occasion.TIME_LIMIT)
+
+
+def list_news(before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]) -> list[Text]:
+    """Return a line for each change. After an upgrade of the suite, add that its rules may explain them."""
+    lines = list(_list_changed_findings(before, report, findings))
+    if lines and before.suite_version != report.suite_version:
+        earlier, later = (side.suite_version or _("1.6.0 o anterior") for side in (before, report))
+        caveat = _(
+            "La suite cambió entre los dos diagnósticos ({earlier} → {later}). Lo nuevo o corregido puede deberse a "
+            "sus reglas, y no a la aplicación.",
+            earlier=earlier,
+            later=later,
+        )
+        lines.append(Marked(Tone.UNSURE, quote(caveat)))
+    return lines
+
+
+def _list_changed_findings(
+    before: DiagnosisReport, report: DiagnosisReport, findings: Sequence[RankedFinding]
+) -> Iterator[Text]:
+    """Yield a line for the effects that are gone, and one for each finding that is fixed or new, wholly or partly."""
+    has_other_request = report.has_other_request(before)
+    present = _Search(report, before, needs_task=True)
+    past = _Search(before, report, needs_task=has_other_request)  # if a request gains a task, its findings are new
+    gone = _list_effect_names(before) - _list_effect_names(report)
+    if gone and report.request_effects and present.ignores_no_more and not has_other_request:
+        yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(gone)))]))
+    for finding in rank_findings(before):
+        label = _name_progress(finding, present)
+        # Code that never sends its mail has no error to swallow either.
+        if label and gone.isdisjoint(name_effect(effect.kind, effect.target) for effect in finding.effects):
+            yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
+    for number, finding in enumerate(findings, start=1):
+        # A finding joins several harms. One that has come back may have joined an older or an untried one.
+        is_untimed = bool(report.notes) and not finding.harms  # a low risk counts as high until a proof times it
+        lowest = Severity.LOW if is_untimed else finding.severity
+        if any(past.check_absent(finding, lowest, by_trigger=True)):
+            label = _("Nuevo") if all(past.check_absent(finding, lowest)) else _("Nuevo en parte")
+            tone = Tone.BAD if finding.severity is Severity.HIGH else Tone.NEUTRAL
+            yield Marked(tone, label_texts([(label, f"{number}. {name_finding(finding)}")]))
+
+
+def _list_effect_names(report: DiagnosisReport) -> set[str]:
+    return {name_effect(effect.kind, effect.target) for effect in report.request_effects}
+
+
+def _name_progress(finding: RankedFinding, present: "_Search") -> str:
+    if all(present.check_absent(finding, Severity.LOW)):
+        return _("Corregido")
+    if all(present.check_absent(finding, finding.severity)):
+        return _("Ya no es de gravedad alta")
+    if finding.severity is Severity.LOW and not all(present.check_absent(finding, Severity.HIGH)):  # it may be worse
+        return ""
+    return _("Corregido en parte") if any(present.check_absent(finding, finding.severity, by_trigger=True)) else ""
+
+
+class _Search:
+    """Looks in one report for the findings of another."""
+
+    def __init__(self, report: DiagnosisReport, other: DiagnosisReport, *, needs_task: bool) -> None:
+        """With `needs_task`, the report rules out nothing about a task that its proof did not examine."""
+        self._report = report
+        self._examined_tasks = report.list_examined_tasks(other) if needs_task else None
+        self._harms = [*list_harms(report), *list_accepted_harms(report)]
+        ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
+        self.ignores_no_more = ignored[0] in ([], ignored[1])
+
+    def check_absent(self, finding: RankedFinding, lowest: Severity, *, by_trigger: bool = False) -> list[bool]:
+        """Return for each risk of a finding, or else each worst harm, whether the report rules it out.
+
+        With `by_trigger`, the same harm after another fault does not count.
+        """
+        if any(note.code not in (*UNCRASHED, "restart_differs") for note in self._report.notes):
+            return [False]
+        risks = finding.risks
+        if lowest is Severity.HIGH:  # a low risk that shares a finding with a high one is neither new nor fixed
+            causes = {harm.cause for harm in finding.worst_harms}
+            risks = [risk for risk in risks if risk.rating.severity is lowest or risk.diagnosis in causes] or risks
+        if risks:
+            # Without its tasks, only a change of the settings counts, and not a lower rating.
+            if not self._has_examined(harm.trigger.task for harm in finding.worst_harms):
+                lowest = Severity.LOW
+            return [self._lacks_risk(risk, lowest) for risk in risks]
+        present = [harm for harm in self._harms if harm.severity in (Severity.HIGH, lowest)]
+
+        def is_absent(harm: Harm) -> bool:
+            peers = [peer for peer in present if peer.is_overlap == harm.is_overlap]
+            if by_trigger:
+                peers = [peer for peer in peers if _includes_fault(peer.trigger, harm.trigger)]
+            if any(_confirms_doubt(peer, harm) for peer in peers):
+                return False
+            keys = _identify_harm(harm)
+            return self._has_tried(harm, lowest) and all(keys.isdisjoint(_identify_harm(peer)) for peer in peers)
+
+        return list(map(is_absent, finding.worst_harms))
+
+    def _has_examined(self, tasks: Iterable[str]) -> bool:
+        return self._examined_tasks is None or self._examined_tasks.issuperset(filter(None, tasks))
+
+    def _lacks_risk(self, sought: Risk, lowest: Severity) -> bool:
+        report = self._report
+        cause = sought.diagnosis
+        if cause.cause.is_observed and not (report.is_proved and self._has_examined(sought.tasks)):
+            return False
+        risks = [risk for risk in report.risks if risk.rating.severity in (Severity.HIGH, lowest)]
+        remaining = {risk.diagnosis for risk in risks if not risk.is_tradeoff} | report.accepted_causes
+        remaining |= {harm.cause for harm in self._harms if harm.severity is Severity.HIGH}
+        return cause not in remaining
+
+    def _has_tried(self, harm: Harm, lowest: Severity) -> bool:
+        """Return whether the proof made and decided a harm's fault, or its code has no place for that fault.
+
+        A fault that `--severity high` left out as rare could have given only a low harm.
+        """
+        report = self._report
+        point = harm.trigger
+        if not (harm.row and self.ignores_no_more and self._has_examined([point.task, harm.task])):
+            return False
+        if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
+            return not any(row.is_undecided or row.is_unexamined for row in rows)
+        has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
+        if harm.is_overlap:  # a fix moves the holds
+            return self._has_overlapped(point)
+        own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
+        is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
+        if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
+            return False
+        if lowest is Severity.HIGH or not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
+            return True
+        return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
+
+    def _has_overlapped(self, point: CrashPoint) -> bool:
+        rows = [
+            row for row in self._report.overlap_rows if (row.point.task, row.point.rival) == (point.task, point.rival)
+        ]
+        return bool(rows) and not any(row.is_undecided for row in rows)
+
+
+def _identify_fault(point: CrashPoint) -> Hashable:
+    """Identify a fault without its line, which a fix moves."""
+    effect = point.effect and name_effect(point.effect.kind, point.effect.target)
+    return point.task, point.trial, point.step, point.fault, point.rival, effect
+
+
+def _includes_fault(point: CrashPoint, other: CrashPoint) -> bool:
+    """If one refused call does a harm, so does a call that is refused every time. The reverse does not hold."""
+    return _identify_fault(point) == _identify_fault(other) and (other.is_permanent or not point.is_permanent)
+
+
+def _confirms_doubt(harm: Harm, doubt: Harm) -> bool:
+    """Return whether a fault that was undecided now harms one of the same effects. That is no fix."""
+    if doubt.kind is not HarmKind.UNDECIDED or _identify_fault(harm.trigger) != _identify_fault(doubt.trigger):
+        return False
+    doubted = {name_effect(effect.kind, effect.target) for effect in doubt.effects}
+    return not doubted or any(name_effect(effect.kind, effect.target) in doubted for effect in harm.effects)
+
+
+def _identify_harm(harm: Harm) -> set[Hashable]:
+    """Identify a harm by what it repeats, or by where the work stops."""
+    if harm.gap and not harm.is_repeat:
+        return {(harm.task, "stops", harm.is_loss, name_effect(harm.gap.kind, harm.gap.target))}
+    repeats = [name_effect(effect.kind, effect.target) for effect in harm.effects if harm.is_repeat]
+    return {(harm.task, harm.has_expired_mark, name) for name in repeats or [harm.cause.value]}

@@ -1,0 +1,37 @@
+"""The interface to server-side evidence about a load's requests, and the choice of its implementation."""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Protocol
+
+from rich.console import Console
+
+from comun.config.settings import Settings
+from experimento.runs.events import Event
+from experimento.system.evidence.suite_evidence import SuiteEvidence
+from experimento.system.reading import System
+
+
+class Evidence(Protocol):
+    """Server-side evidence that complements the client's records."""
+
+    def told(self) -> dict[str, Any]:
+        """Return the `run.json` fields that describe the system."""
+
+    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
+        """Wait up to `longest` seconds for the requests to finish and write their outcomes to `folder`.
+
+        Returns further `run.json` fields.
+        """
+
+    def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
+        """Return the source of events and the events between `start` and `end` (microseconds)."""
+
+
+def make_evidence(system: System, settings: Settings) -> Evidence:
+    """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
+    if system.is_suite:
+        return SuiteEvidence(system.tables.put.url, settings, system.tables.put)
+    from experimento.system.evidence.application import ApplicationEvidence  # noqa: PLC0415 kombu is slow to import
+
+    return ApplicationEvidence(system, settings)

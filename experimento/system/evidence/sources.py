@@ -1,0 +1,98 @@
+"""Build the witnesses that an experiment file describes."""
+
+import os
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import quote, unquote
+
+from comun.brokers.address import BrokerAddress
+from comun.errors import ConfigurationError
+from comun.http.conditions import json_matches
+from comun.i18n.language import _
+from experimento.account.effects import WitnessReader
+from experimento.account.witnesses import result_backend
+from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.text import make_command_witness, make_file_witness
+from experimento.account.witnesses.url import CONCURRENCY, TIMEOUT, make_url_witness
+from experimento.system.file.http_tables import HttpRequest
+from experimento.system.file.schema import Witness
+
+if TYPE_CHECKING:
+    from experimento.system.request.session import Session
+
+
+def reads_states(witness: Witness) -> bool:
+    """Return whether a witness is a result backend. Its keys do not prove success: failed tasks have them too."""
+    return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
+
+
+def make_backend_reader(witness: Witness, folder: Path) -> result_backend.BackendReader:
+    """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
+    url = witness.result_backend or witness.redis
+    address = BrokerAddress(url, witness.transport_options, witness.ssl).within(folder)
+    if address.is_redis:
+        return result_backend.make_redis_reader(address, witness.key)
+    if url.startswith(("db+", "database+")):
+        return result_backend.make_database_reader(resolve_database_url(url.partition("+")[2], folder), witness.table)
+    if url.startswith("file://"):
+        return result_backend.make_folder_reader(
+            folder / unquote(url.removeprefix("file://").removeprefix("localhost"))
+        )
+    raise ConfigurationError(
+        _(
+            "de este backend de resultados no se sabe leer; se conocen redis://…, rediss://…, sentinel://…, file://… y "
+            "db+DIRECCIÓN, también para la base de datos de django-celery-results"
+        )
+    )
+
+
+def make_effects_reader(witness: Witness, folder: Path, session: "Session | None" = None) -> WitnessReader:
+    """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
+    return EFFECT_READERS[witness.kind](witness, folder, session)
+
+
+def _make_redis_reader(witness: Witness, folder: Path, _session: "Session | None") -> WitnessReader:
+    address = BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder)
+    return make_redis_witness(address, witness.key)
+
+
+def _make_url_reader(witness: Witness, _folder: Path, session: "Session | None") -> WitnessReader:
+    from experimento.system.request.session import Session  # noqa: PLC0415 only this witness needs aiohttp
+
+    table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
+    get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
+    return make_url_witness(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
+
+
+def _refuse_ledger(*_arguments: object) -> WitnessReader:
+    raise ConfigurationError(_("el libro de registro de la suite lo concilia: python -m experimento verify"))
+
+
+# One row for each of `WITNESS_KINDS` but `result_backend`, which holds states and no effects.
+EFFECT_READERS: Mapping[str, Callable[[Witness, Path, "Session | None"], WitnessReader]] = {
+    "command": lambda witness, folder, _session: make_command_witness(witness.command, folder),
+    "file": lambda witness, folder, _session: make_file_witness(folder / witness.file, witness.line),
+    "sql": lambda witness, folder, _session: make_sql_witness(
+        resolve_database_url(witness.database, folder), witness.sql
+    ),
+    "redis": _make_redis_reader,
+    "url": _make_url_reader,
+    "ledger": _refuse_ledger,
+}
+
+
+def resolve_database_url(address: str, folder: Path) -> str:
+    """Return a database URL. An SQLite path is resolved against `folder` and opened read-only.
+
+    Raises ConfigurationError if that file is missing.
+    """
+    kind, _slashes, path = address.partition(":///")
+    if not kind.startswith("sqlite") or not path or path.startswith("file:"):
+        return address
+    path, _mark, options = path.partition("?")
+    if not os.path.exists(folder / path):  # noqa: PTH110 - Path.exists raises for a name that is too long
+        raise ConfigurationError(_("la base de datos del testigo no existe: {path}", path=folder / path))
+    file = quote(quote(str(folder / path)))  # decoded twice: by SQLAlchemy, then by SQLite
+    return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"

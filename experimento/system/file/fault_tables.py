@@ -1,0 +1,112 @@
+"""The `[[fault]]` and `[monitor]` tables of an experiment file: faults as commands, and the monitor under test."""
+
+# ruff: noqa: RUF012 - pydantic copies the defaults
+
+import re
+from typing import Annotated, Self
+
+from pydantic import Field, model_validator
+
+from comun.i18n.language import _
+from comun.inputs.typed_file import Scalar, Table
+from experimento.runs.records import NAME, NAME_RULE
+from experimento.system.file.values import Address, Command, ComponentAddress, Count, Expression, Pointer, PositiveTime
+
+COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks
+MOST_REPETITIONS = 10_000
+_CONFIRM_KEYS = ("confirm_url", "confirm_command")
+_SOURCES = ("log", "command", "url", "target")
+_ONLY_FOR = {  # key of `[monitor]` → the sources that use it
+    **dict.fromkeys(("status", "where", "headers", "token"), ("url",)),
+    **dict.fromkeys(("down", "up"), ("log", "command", "url")),
+}
+
+
+class CommandFault(Table):
+    """A fault that one shell command injects and another undoes."""
+
+    name: str
+    inject: Command
+    """Shell command that breaks the component, such as `docker compose kill payments`."""
+    undo: Command
+    """Shell command that repairs it and exits, such as `docker compose start payments`."""
+    component: str = ""
+    """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
+    lasts: PositiveTime = 5.0
+    """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default."""
+    recovers: PositiveTime = 30.0
+    """Time that the service may take to recover after `undo`."""
+    confirm_url: ComponentAddress = ""
+    """The component's own HTTP or `tcp://HOST:PORT` address. It must fail after `inject`, and work after `undo`."""
+    confirm_command: Command = ""
+    """Instead of `confirm_url`: a shell command that exits with 0 only while the component works."""
+
+    @model_validator(mode="after")
+    def _is_complete(self) -> Self:
+        if not NAME.fullmatch(self.name):
+            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
+        for key in ("inject", "undo"):
+            if not getattr(self, key):
+                raise ValueError(_("«{key}» no puede estar vacío", key=key))
+        if self.confirm_key:
+            self._one_of(*_CONFIRM_KEYS)
+        return self
+
+    @property
+    def confirm_key(self) -> str:
+        """The key that confirms each injection; empty if there is none."""
+        return next((key for key in _CONFIRM_KEYS if getattr(self, key)), "")
+
+
+class Monitor(Table):
+    """The monitor whose detection is measured, read through exactly one of `log`, `command`, `url` and `target`.
+
+    `{component}` is replaced by the process or component that the fault breaks.
+    """
+
+    log: str = ""
+    """The monitor's log file. It may be rotated or truncated."""
+    command: Command = ""
+    """Shell command that keeps printing the monitor's log, such as `docker compose logs -f --tail 0 monitor`."""
+    url: Address = ""
+    """URL that shows the component's state. Without `status`, `where` and `down`, any 5xx status means down."""
+    target: str = ""
+    """Name of a target of this suite's own monitor, which must be running."""
+    down: Expression = ""
+    """Regular expression for a log line, or for the response body, that reports the component as down."""
+    up: Expression = ""
+    """Regular expression for a log line, or for the response body, that reports the component as up."""
+    status: tuple[Annotated[Count, Field(ge=100, le=599)], ...] = ()
+    """For `url`: status codes that mean down."""
+    where: dict[Pointer, Scalar] = {}
+    """For `url`: values of the JSON response that mean down, by JSON pointer."""
+    headers: dict[str, str] = {}
+    """For `url`: request headers."""
+    token: str = ""
+    """For `url`: sent as `Authorization: Bearer …`."""
+    period: PositiveTime | None = None
+    """The monitor's polling period. Each fault follows a random wait of up to one period."""
+    timeout: PositiveTime | None = None
+    """Time after which an unreported fault is a miss. Default: twice the required detection time, at least 10 s."""
+    poll: Annotated[PositiveTime, Field(le=60)] | None = None
+    """Interval between two readings of the monitor. Default: 10 ms for a log, 50 ms otherwise."""
+    repeat: Annotated[Count, Field(ge=1, le=MOST_REPETITIONS)] | None = None
+    """Number of repetitions. Default: enough to decide the requirements, at least 20."""
+
+    @model_validator(mode="after")
+    def _is_readable(self) -> Self:
+        self._one_of(*_SOURCES)
+        for key, sources in _ONLY_FOR.items():
+            if getattr(self, key) and not any(getattr(self, source) for source in sources):
+                raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(sources)))
+        if (self.log or self.command) and not self.down:
+            raise ValueError(_("«{one}» necesita «{other}»", one=self.source, other="down"))
+        for key in ("down", "up"):
+            if getattr(self, key) and re.search(getattr(self, key), "") and not self.url:
+                raise ValueError(_("«{key}» coincide hasta con una línea vacía", key=key))
+        return self
+
+    @property
+    def source(self) -> str:
+        """The key through which the monitor is read."""
+        return next(source for source in _SOURCES if getattr(self, source))

@@ -1,0 +1,604 @@
+"""The schema of an experiment file, with one model per TOML table.
+
+It is published as docs/schemas/experiment-1.json, including the class and field docstrings.
+"""
+
+# ruff: noqa: RUF012 - pydantic copies the defaults
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from difflib import get_close_matches
+from typing import Annotated, Any, Literal, get_args
+
+from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
+
+from celery_accounting.effects.record import EffectKind
+from celery_accounting.faults import EVERY_TIME, Fault
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.inputs.typed_file import Scalar, Table
+from comun.messages import DEADLINE
+from experimento.causes.catalogue import DIAGNOSES
+from experimento.judgement import requirements
+from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.records import NAME, NAME_RULE
+from experimento.stats import outage
+from experimento.system.file.fault_tables import CommandFault, Monitor
+from experimento.system.file.http_tables import PLACEHOLDER, HttpRequest, Setup
+from experimento.system.file.values import (
+    Address,
+    Boolean,
+    Command,
+    Count,
+    Expression,
+    Folders,
+    Outage,
+    Pointer,
+    PositiveTime,
+    Rate,
+    Store,
+    Time,
+    Times,
+    TransportOptions,
+    Window,
+    any_case,
+)
+
+MARK = "{id}"  # placeholder for the request id in requests and witness queries
+PREPARED = "prepared"  # the name of the placeholder for what `[put] prepare` prints
+ANY_CRASH = "*"  # in the `before` of an `[[accept]]` table
+DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
+WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
+_ONLY_FOR = {  # key of a witness → the kinds that use it
+    **dict.fromkeys(("headers", "token", "cookies", "insecure"), ("url",)),
+    **dict.fromkeys(("transport_options", "ssl"), ("redis", "result_backend")),
+    "table": ("result_backend",),
+}
+_NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requirement cannot contain
+_LINE = re.compile(r"\.py:\d+$")
+
+
+_Arrivals = Literal["constant", "poisson"]
+_Part = Literal["main", "child", "group"]
+_Sigterm = Literal["top", "all"]
+_Harm = Literal["lost", "failed", "effect_twice"]
+_Kind = Literal[
+    "lost",
+    "failed",
+    "repeated",
+    "expired",
+    "batch",
+    "swallowed",
+    "skipped",
+    "stuck",
+    "half_done",
+    "unretried",
+    "ran_twice",
+    "undecided",
+    "delayed",
+]
+_Severity = Literal["high", "low"]
+
+
+def _spell_effects(effects: tuple[str, ...], *, with_unseen: bool = False) -> tuple[str, ...]:
+    kinds = [kind.value for kind in EffectKind if kind.is_seen or with_unseen]
+    spelled = []
+    for effect in effects:
+        kind, *target = effect.split() or [""]
+        if kind.lower() not in kinds or _LINE.search(effect.strip()):
+            raise ValueError(_("«{effect}» debe ser una clase de efecto ({kinds}), sola o con su destino, como "
+                               "«sql shop_order»; nunca una línea, que cambia de sitio",
+                               effect=effect, kinds=", ".join(kinds)))  # fmt: skip
+        spelled.append(" ".join([kind.lower(), *target]))
+    return tuple(spelled)
+
+
+def _spell_gaps(effects: tuple[str, ...]) -> tuple[str, ...]:
+    return effects if effects == (ANY_CRASH,) else _spell_effects(effects, with_unseen=True)
+
+
+Effects = Annotated[tuple[str, ...], AfterValidator(_spell_effects)]
+Treatment = Literal["payment", "bookkeeping", "work"]
+
+
+def _spell_treatments(treatments: dict[str, Treatment]) -> dict[str, Treatment]:
+    return {_spell_effects((effect,))[0]: treatment for effect, treatment in treatments.items()}
+
+
+class Application(Table):
+    """A Celery application that writes celery_accounting journals. Without it, witnesses are the only evidence."""
+
+    broker: str = DEFAULT_BROKER
+    """The application's `broker_url`: any Redis or AMQP URL that kombu accepts."""
+    transport_options: TransportOptions = {}
+    """The application's `broker_transport_options`, such as `master_name`, `sep` and `priority_steps`."""
+    ssl: bool | dict[str, Scalar] = False
+    """The application's `broker_use_ssl`, with names such as `"CERT_REQUIRED"` for Python's constants."""
+    prefix: str = ""
+    """The application's Redis key prefix (`global_keyprefix`)."""
+    journals: Folders = "celery-accounting"
+    """Directory of the application's journals, or a list of directories."""
+    ignore: tuple[str, ...] = ()
+    """Tasks that belong to no request, such as Celery beat tasks."""
+    ignore_effects: Effects = ()
+    """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
+    errors: bool = False
+    """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
+    overlaps: bool = False
+    """Whether `diagnose --prove` also runs each task twice at once, as `--overlaps` does."""
+    lost_work: Annotated[Literal["high", "note"], any_case("high", "note")] = "note"
+    """With `high`, it is a finding if one failed mail, call or child process loses a task's work. `init` sets it."""
+    long_tasks: tuple[str, ...] = ()
+    """Tasks that take a second or more in production. The proof rates them as long, whatever it measures."""
+    brief_tasks: tuple[str, ...] = ()
+    """Tasks that the proof rates as brief, whatever it measures."""
+    treat_as: Annotated[dict[str, Treatment], AfterValidator(_spell_treatments)] = {}
+    """Overrules a guess from an effect's name with `payment`, `bookkeeping` or `work`."""
+    longest: Time = 600.0
+    """Maximum duration of a task."""
+    consumer_timeout: Time = 1800.0
+    """RabbitMQ's `consumer_timeout`, which AMQP does not reveal."""
+
+    @model_validator(mode="after")
+    def _has_one_duration_per_task(self) -> "Application":
+        if both := set(self.long_tasks) & set(self.brief_tasks):
+            raise ValueError(_("«{task}» está en «long_tasks» y en «brief_tasks»", task=min(both)))
+        return self
+
+    @model_validator(mode="after")
+    def _has_one_prefix(self) -> "Application":
+        if self.prefix and self.transport_options.get("global_keyprefix", self.prefix) != self.prefix:
+            raise ValueError(_("«prefix» y «transport_options.global_keyprefix» no coinciden"))
+        return self
+
+
+class Put(HttpRequest):
+    """How to send a request: exactly one of `url`, `task` and `command`. `{id}` is replaced by the request id."""
+
+    task: str = ""
+    """Name of a Celery task to publish to the `[app]` broker."""
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+    queue: str = "celery"
+    in_worker: Boolean = False
+    """Whether a worker publishes `task` with its `apply_async`. Omitted arguments then come from `beat_schedule`."""
+    every: Time = 0.0
+    """Interval of a periodic task. The proof then takes the next tick for its retry."""
+    prepare: Command = ""
+    """Shell command that creates the work of each request. The last line that it prints replaces `{prepared}`."""
+    command: Command = ""
+    """Shell command that makes one request."""
+    vary: tuple[str, ...] = ()
+    """Fields that get a new value of the same shape in each HTTP request, such as `email` or `user.name`."""
+
+    @model_validator(mode="after")
+    def _is_one(self) -> "Put":
+        self._one_of("url", "task", "command")
+        if self.vary and not self.url:
+            raise ValueError(_("«{one}» necesita «{other}»", one="vary", other="url"))
+        if self.in_worker and not self.task:
+            raise ValueError(_("«{one}» necesita «{other}»", one="in_worker", other="task"))
+        return self
+
+    @property
+    def needs_work(self) -> bool:
+        """Whether a proof is inconclusive if the request's tasks have no effect."""
+        return bool(self.in_worker or self.every or self.prepare)
+
+    @property
+    def known_queues(self) -> list[str]:
+        """The queue of `task`, unless the application's routes choose it."""
+        is_routed = self.in_worker and "queue" not in self.model_fields_set
+        return [self.queue] if self.task and not is_routed else []
+
+    @property
+    def sends_id(self) -> bool:
+        """Whether requests carry a client-generated id. A task always does."""
+        return bool(self.task) or MARK in self.model_dump_json()
+
+
+class Id(Table):
+    """Where to find the request id in the response: `json`, `header` or `text`. Without one there, use `task`."""
+
+    pointer: Pointer = Field("", alias="json")
+    """JSON pointer (RFC 6901), such as `/order/id`."""
+    header: str = ""
+    text: Expression = ""
+    """Regular expression whose first group is the id. It searches the body, or the value of `json` or `header`."""
+    task: str = ""
+    """Name of the request's first task. The id is that of a publication that the journals record during the request."""
+    within: PositiveTime | None = None
+    """For `task`: how long after the response it may be published, as by an outbox's relay. Default: 2 s."""
+    like: Expression = ""
+    """Regular expression that the whole id must match."""
+
+    @model_validator(mode="after")
+    def _is_one(self) -> "Id":
+        if bool(self.pointer) + bool(self.header) + bool(self.task) > 1 or bool(self.task) == bool(
+            self.pointer or self.header or self.text
+        ):
+            raise ValueError(_("hace falta una de estas claves, y solo una: {names}", names="json, header, text, task"))
+        if self.within and not self.task:
+            raise ValueError(_("«{one}» necesita «{other}»", one="within", other="task"))
+        return self
+
+
+class Names(Table):
+    """Maps the id in the response to the id that journals and witnesses use, if they differ."""
+
+    sql: str
+    """Query that returns two columns: the id in the response and the id that journals and witnesses use."""
+    database: str
+    """SQLAlchemy database URL."""
+
+
+class Request(Table):
+    """How to recognise an accepted request and find its id."""
+
+    status: tuple[Count, ...] = ()
+    """Status or exit codes that mean accepted. Default: 200, 201, 202 and 204, or 0 for a command."""
+    where: dict[Pointer, Scalar] = {}
+    """Values that the JSON response must contain, by JSON pointer."""
+    text: Expression = ""
+    """Regular expression that the response body must contain."""
+    redirect: Expression = ""
+    """Regular expression that the Location header must contain. A redirect to a login page then means accepted."""
+    id: Id | None = None
+    """If omitted, the load generator creates the id and `[put]` must send it."""
+    known_as: Names | None = None
+
+    @property
+    def checks_content(self) -> bool:
+        """Whether a response with the right status can still be wrong."""
+        return bool(self.where or self.text or self.redirect)
+
+
+class Hop(Table):
+    """A task that each request must run. List the hops in execution order."""
+
+    task: str
+    name: str = ""
+    """Name in requirements (`NAME_p99<1s`): lowercase letters and `_`. Default: the last part of the task name."""
+    times: Times = 1
+    """Number of these tasks per request, not counting retries."""
+    optional: Boolean = False
+    """Whether a request may skip this task."""
+
+    @property
+    def title(self) -> str:
+        """The hop's name in reports and requirements."""
+        return self.name or derive_hop_name(self.task)
+
+
+class Witness(Table):
+    """A source of effects: one of `command`, `file`, `sql`, `redis`, `url`, `ledger` and `result_backend`."""
+
+    name: str = ""
+    command: Command = ""
+    """Shell command that prints the request id or a task id of each effect."""
+    file: str = ""
+    line: Expression = r"(\S+)"
+    """Regular expression that matches each line of `file` that records an effect; its first group is the id."""
+    sql: str = ""
+    """Query that returns the id of each effect. Use `:ids` to restrict it to the requests being checked."""
+    database: str = ""
+    """For `sql`: SQLAlchemy database URL."""
+    redis: Store = ""
+    """URL of a Redis or Valkey server."""
+    key: str = ""
+    """For `redis`: a list, set or stream of ids; with `{id}`, a key that exists once the request has taken effect."""
+    url: Address = ""
+    """URL containing `{id}`, fetched for each request; status 200 means that the request took effect."""
+    where: dict[Pointer, Scalar] = {}
+    """For `url`: values that the JSON response must contain, by JSON pointer."""
+    headers: dict[str, str] = {}
+    """For `url`: request headers."""
+    token: str = ""
+    """For `url`: sent as `Authorization: Bearer …`."""
+    cookies: dict[str, str] = {}
+    """For `url`: cookies to send, besides those of the set-up steps."""
+    insecure: Boolean = False
+    """For `url`: whether to accept any TLS certificate."""
+    result_backend: str = ""
+    """Celery's `result_backend` (Redis, `db+…` or `file://`): the state of each task is read."""
+    table: str = ""
+    """For a database `result_backend`: `[SCHEMA.]TABLE`; by default Celery's, or that of django-celery-results."""
+    transport_options: TransportOptions = {}
+    """For `redis` and `result_backend`: `result_backend_transport_options`, such as `master_name`."""
+    ssl: bool | dict[str, Scalar] = False
+    """For `redis` and `result_backend`: `redis_backend_use_ssl`."""
+    ledger: str = ""
+    """Log directory of this suite's own call center."""
+    times: Times = 1
+    """Expected effects per request. More count as a duplicate, fewer as a loss."""
+
+    @model_validator(mode="after")
+    def _is_one(self) -> "Witness":
+        self._one_of(*WITNESS_KINDS)
+        for key, kinds in _ONLY_FOR.items():
+            if getattr(self, key) and not any(getattr(self, kind) for kind in kinds):
+                raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(kinds)))
+        for given_key, needed_key in (("sql", "database"), ("redis", "key")):
+            if getattr(self, given_key) and not getattr(self, needed_key):
+                raise ValueError(_("«{one}» necesita «{other}»", one=given_key, other=needed_key))
+        if self.url and MARK not in self.url:
+            raise ValueError(_("la dirección tiene que llevar {mark}", mark=MARK))
+        return self
+
+    @property
+    def kind(self) -> str:
+        """The one of WITNESS_KINDS that it has."""
+        return next(kind for kind in WITNESS_KINDS if getattr(self, kind))
+
+    @property
+    def title(self) -> str:
+        """The witness's name in reports."""
+        return self.name or self.kind
+
+
+class Load(Table):
+    """Defaults for the options of the `load` command. The command line overrides them."""
+
+    threads: Count | None = None
+    requests: Count | None = None
+    pause: Time | None = None
+    lockstep: Boolean | None = None
+    rate: Rate | None = None
+    duration: PositiveTime | None = None
+    arrivals: Annotated[_Arrivals, any_case(*get_args(_Arrivals))] | None = None
+    shape: str | None = None
+    replay: str | None = None
+    seed: Count | None = None
+    timeout: PositiveTime | None = None
+    settle: Time | None = None
+    maintenance: tuple[Window, ...] | None = None
+
+
+class Process(Table):
+    """A target for faults, found by one of `pid_file`, `command`, `unit` and `container`, or run by commands."""
+
+    name: str
+    pid_file: str = ""
+    command: Expression = ""
+    """Regular expression that matches the process's command line."""
+    cwd: str = ""
+    """For `command`: the process's working directory, which tells it from those of other checkouts."""
+    unit: str = ""
+    """Name of a systemd unit."""
+    container: str = ""
+    """Name of a Docker or Podman container."""
+    part: Annotated[_Part, any_case(*get_args(_Part))] = "main"
+    """Target of the fault: the main process, one of its children, or the process and all its descendants."""
+    start: Command = ""
+    """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
+    stop: Command = ""
+    """Shell command that stops it as a deploy does, such as `docker compose stop worker`. It needs no PID here."""
+    kill: Command = ""
+    """Shell command that kills it with all its processes, such as `docker compose kill worker`."""
+    exec: Command = ""
+    """Prefix that runs a program inside it, such as `docker compose exec -T worker`. The broker needs none."""
+    start_timeout: PositiveTime | None = None
+    """Time that a proof allows for `start`. Default: five times the slowest start that it has seen, at least 60 s."""
+    wrapper: Expression = ""
+    """Regular expression that matches the command line of the shell or script above it, which a deploy signals."""
+    grace: PositiveTime = 10.0
+    """Time between a deploy's SIGTERM and its SIGKILL."""
+    sigterm: Annotated[_Sigterm, any_case(*get_args(_Sigterm))] = "top"
+    """Who gets SIGTERM in the proof's deploy: the top process, as in Docker, or all, as in systemd and Heroku."""
+
+    @property
+    def has_commands(self) -> bool:
+        """Whether commands stop, kill and enter it, instead of signals to a PID of this host."""
+        return bool(self.stop or self.kill or self.exec)
+
+    def _check_commands(self) -> None:
+        needed = ("stop", "kill", "start") if self.name == "broker" else ("stop", "kill", "start", "exec")
+        if missing := [key for key in needed if not getattr(self, key).strip()]:
+            message = _("un proceso que se maneja con órdenes necesita {needed}; falta: {missing}",
+                        needed=", ".join(needed), missing=", ".join(missing))  # fmt: skip
+            raise ValueError(message)
+        extra = [key for key in ("pid_file", "command", "unit", "container", "wrapper") if getattr(self, key)]
+        extra += ['part = "child"'] * (self.part == "child") + ['sigterm = "all"'] * (self.sigterm == "all")
+        if extra:
+            raise ValueError(_("con «stop» y «kill», esas órdenes deciden qué proceso recibe cada señal: quite {keys}",
+                               keys=", ".join(extra)))  # fmt: skip
+
+    @model_validator(mode="after")
+    def _is_one(self) -> "Process":
+        if self.has_commands:
+            self._check_commands()
+        else:
+            self._one_of("pid_file", "command", "unit", "container")
+        if self.cwd and not self.command:
+            raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
+        if not NAME.fullmatch(self.name):
+            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
+        return self
+
+
+class Accept(Table):
+    """A harm or a risk that stays in the report of `diagnose`, and no longer fails it."""
+
+    task: str = ""
+    """A task's full name, or the `name` of the web server's `[[process]]`. Required without `risk`."""
+    outcome: Annotated[_Harm | None, any_case(*get_args(_Harm))] = None
+    """`lost`, `failed` or `effect_twice`. Required without `kind` or `risk`."""
+    reason: str
+    """Why it is acceptable. It must not be empty."""
+    kind: Annotated[_Kind | None, any_case(*get_args(_Kind))] = None
+    """Limits it to one kind of harm, such as `stuck` or `undecided`. It then covers only the effects that it lists."""
+    severity: Annotated[_Severity | None, any_case(*get_args(_Severity))] = None
+    """The highest severity that it covers: `high` or `low`."""
+    risk: str = ""
+    """The code of a cause, such as `early_ack`. It covers that risk and its harm; with `kind`, only that harm."""
+    tasks: tuple[str, ...] = ()
+    """Limits `risk` to these tasks."""
+    detail: str = ""
+    """Limits a `risk` that concerns no task to one setting or queue, as `accept` names it."""
+    effects: tuple[str, ...] = ()
+    """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
+    before: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
+    """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
+    changes: tuple[str, ...] = ()
+    """Limits a repeated SQL write to these columns (`shop_order.note`), or to extra rows in these tables."""
+    errors: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
+    """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
+    overlaps: bool = False
+    """Makes it cover two runs at once, and no crash or error."""
+    faults: tuple[str, ...] = ()
+    """Limits `errors` to these ways of failing, such as `answer_lost` or `refused_every_time`."""
+
+    @model_validator(mode="after")
+    def _has_one_kind_of_fault(self) -> "Accept":
+        if self.before and self.errors:
+            raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
+        if self.faults and not self.errors:
+            raise ValueError(_("«{one}» necesita «{other}»", one="faults", other="errors"))
+        if self.overlaps and self.errors:
+            raise ValueError(_("«overlaps» es para solapes y «errors» para errores: escriba una tabla para cada uno"))
+        return self
+
+    @model_validator(mode="after")
+    def _names_a_harm_or_a_risk(self) -> "Accept":
+        if self.risk:
+            for key in ("outcome", "effects", "before", "changes", "errors", "overlaps"):
+                if getattr(self, key):
+                    raise ValueError(_("una tabla con «risk» no admite «{key}»", key=key))
+            if "tasks" in self.model_fields_set and not self.tasks:
+                raise ValueError(_("«tasks» está vacía: nombre alguna tarea, o quite la clave para aceptarlas todas"))
+        elif self.tasks or self.detail:
+            raise ValueError(_("«{one}» necesita «{other}»", one="tasks" if self.tasks else "detail", other="risk"))
+        elif not (self.task and (self.outcome or self.kind)):
+            raise ValueError(_("una tabla sin «risk» necesita «task», y «outcome» o «kind»"))
+        return self
+
+    @field_validator("effects")
+    @classmethod
+    def _spell_own_effects(cls, effects: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
+        return _spell_effects(effects, with_unseen=bool(info.data.get("kind")))
+
+    @field_validator("faults")
+    @classmethod
+    def _spell_faults(cls, texts: tuple[str, ...]) -> tuple[str, ...]:
+        codes = tuple(text.strip().lower() for text in texts)
+        known = [fault.value for fault in Fault]
+        if not codes or any(code.removesuffix(EVERY_TIME) not in known for code in codes):
+            message = _(
+                "escriba algunos de estos, con o sin «{suffix}»: {codes}", suffix=EVERY_TIME, codes=", ".join(known)
+            )
+            raise ValueError(message)
+        return codes
+
+    @field_validator("risk")
+    @classmethod
+    def _is_a_cause(cls, text: str) -> str:
+        code = text.strip().lower()
+        if code not in DIAGNOSES:
+            (nearest,) = get_close_matches(code, DIAGNOSES, n=1, cutoff=0)
+            raise ValueError(_("no es el código de una causa; el más parecido es «{nearest}»", nearest=nearest))
+        return code
+
+    @field_validator("task", "reason")
+    @classmethod
+    def _is_written(cls, text: str) -> str:
+        if not text.strip():
+            raise ValueError(_("no puede quedar en blanco"))
+        return text.strip()
+
+
+class Require(Table):
+    """The requirements that a run must meet."""
+
+    that: tuple[str, ...] = requirements.DEFAULT
+    """Requirements, in the syntax of `--require`."""
+    outage: Outage | None = None
+    """The longest outage that the verdict must allow for, in the syntax of `--outage`."""
+    deadline: PositiveTime = DEADLINE
+    """Time within which a request must finish to count as served."""
+
+
+class Experiment(Table):
+    """One system under test."""
+
+    version: Literal[1] = 1
+    name: str
+    env_file: str = ""
+    """File of `NAME=value` lines for the `${NAME}` variables that the environment does not set."""
+    setup: tuple[Setup, ...] = ()
+    put: Put
+    request: Request = Request()
+    app: Application | None = None
+    hop: tuple[Hop, ...] = ()
+    witness: tuple[Witness, ...] = ()
+    load: Load = Load()
+    process: tuple[Process, ...] = ()
+    fault: tuple[CommandFault, ...] = ()
+    monitor: Monitor | None = None
+    require: Require = Require()
+    accept: tuple[Accept, ...] = ()
+
+    @model_validator(mode="after")
+    def _fits_together(self) -> "Experiment":
+        for why in self._iter_errors():
+            raise ValueError(why)
+        return self
+
+    @property
+    def periodic_task(self) -> str:
+        """The name of the task whose interval is `[put] every`, if the file tells it."""
+        names = [self.put.task, self.request.id.task if self.request.id else "", *(hop.task for hop in self.hop)]
+        return next(filter(None, names), "") if self.put.every else ""
+
+    def _iter_errors(self) -> Iterator[str]:
+        if self.app is None and any(process.has_commands and not process.exec for process in self.process):
+            yield _("sin [app], el [[process]] del broker necesita «exec» para saber si está en marcha")
+        if not NAME.fullmatch(self.name):
+            yield _("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE))
+        if self.request.id is None and not self.put.sends_id and (self.app or self.witness):
+            yield _(
+                "nada lleva el id de la petición: o se toma de la respuesta ([request.id]), o va «{mark}» en [put]",
+                mark=MARK,
+            )
+        if self.put.task and self.app is None:
+            yield _("una tarea se envía al broker de [app], y falta esa tabla")
+        if self.request.id and self.request.id.task and self.app is None:
+            yield _("«{one}» necesita «{other}»", one="request.id.task", other="[app]")
+        yield from self._find_uncaptured()
+        faults = Counter(fault.name for fault in self.fault)
+        if duplicate := next((name for name in faults if faults[name] > 1), None):
+            yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
+        hops = Counter(hop.title for hop in self.hop)
+        if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
+            yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)
+        try:
+            for text in self.require.that:
+                requirements.parse_requirement(text, hops)
+            if self.require.outage is not None:
+                outage.parse_outage(self.require.outage)
+        except ConfigurationError as exc:
+            yield str(exc)
+
+    def _find_uncaptured(self) -> Iterator[str]:
+        """Yield an error for each placeholder that no earlier set-up step captures."""
+        known = {"id", PREPARED} if self.put.prepare else {"id"}
+        witnesses = [
+            text for witness in self.witness for text in (witness.url, witness.token, *witness.headers.values())
+        ]
+        uses = [(list(step.placeholders()), step.capture) for step in self.setup]
+        uses.append(([*self.put.placeholders(), *PLACEHOLDER.findall(" ".join(witnesses))], {}))
+        for names, captures in uses if self.setup else ():
+            for name in (name for name in names if name not in known):
+                yield _("ningún paso [[setup]] anterior captura «{name}»", name="{" + name + "}")
+            known.update(captures)
+
+
+def derive_hop_name(task: str) -> str:
+    """Return a task's default hop name: its last dotted part, reduced to lowercase letters and `_`."""
+    return _NO_LETTER.sub("_", task.rpartition(".")[2].lower()).strip("_") or "task"
+
+
+def derive_hop_names(tasks: Sequence[str]) -> dict[str, str]:
+    """Name undeclared tasks: by `derive_hop_name` where that is unique, otherwise by the full task name."""
+    names = Counter([*map(derive_hop_name, tasks), GET, END_TO_END])
+    return {task: derive_hop_name(task) if names[derive_hop_name(task)] == 1 else task for task in tasks}
