@@ -10,7 +10,6 @@ from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.diagnosis.report.risk_text import format_setting, format_task_names, quote
 from experimento.output.document import Code, Paragraph, Section
-from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import is_long_task, measure_task
 from experimento.proof.model.declarations import LONG_RUN
@@ -84,10 +83,14 @@ def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
 
 def _list_column_guesses(usual: UsualRequest) -> Iterator[Fact]:
     """Yield the guesses about columns that a request leaves empty, since a handler or a repeat may fill those."""
-    empty_cells = {write.name: write for write in Claims(usual.list_effects()).standing if NULL in write.value}
-    for name, cell in empty_cells.items():
-        if any(usual.declared.guess_column(guess, cell.table, cell.column) for guess in _COLUMN_GUESSES):
-            yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name_effect(EffectKind.SQL, name))} = "work"')
+    last_values: dict[tuple[str, str], Sequence[str]] = {}
+    for row in (row for _owner, effect in usual.last.recording.effects for row in effect.changes or ()):
+        for values in filter(None, (row.before, row.after)):
+            last_values |= {(row.table, column): value for column, value in values.items()}
+    for (table, column), value in last_values.items():
+        if NULL in value and any(usual.declared.guess_column(guess, table, column) for guess in _COLUMN_GUESSES):
+            name = name_effect(EffectKind.SQL, f"{table}.{column}")
+            yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name)} = "work"')
 
 
 def _spell(value: Iterable[str]) -> str:

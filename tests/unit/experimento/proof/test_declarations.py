@@ -116,13 +116,12 @@ def test_the_file_overrules_a_guess(effect, treatment, guessed, overruled):
 
 
 def test_the_file_overrules_the_guess_that_a_column_dates_the_last_write():
-    def write(before, after):
-        effect = update("users", "last_warned", 0, 5)
-        (row,) = effect.changes
-        return effect._replace(changes=(row._replace(before={"last_warned": before}, after={"last_warned": after}),))
-
-    clear = write(("old",), (NULL,))
-    evidence, usual = make_trial([clear], [clear, write((NULL,), ())])
+    first = update("users", "level", 0, 5)
+    (row,) = first.changes
+    empty = {"last_warned": (NULL,)}
+    first = first._replace(changes=(row._replace(before=row.before | empty),))
+    repeat = first._replace(changes=(row._replace(before=row.after | empty, after={"last_warned": ()}, steps={}),))
+    evidence, usual = make_trial([first], [first, repeat])
     declared = declare(usual, treat_as={"sql users.last_warned": "work"})
     assert not judge_trial(evidence, usual).effects
     assert judge_trial(evidence, declared).outcome == "unknown"
