@@ -91,6 +91,18 @@ def test_every_link_leads_to_a_file_and_a_heading() -> None:
     assert broken == []
 
 
+def test_every_page_that_a_message_or_a_comment_names_exists(modules):
+    patterns = ("comun/i18n/**/*.po", "deploy/**/*", "examples/*/*.toml", "compose.yaml", "CHANGELOG.md")
+    texts = [path.read_text() for pattern in patterns for path in ROOT.glob(pattern) if path.is_file()]
+    references = set(re.findall(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?", "\n".join([*texts, *modules.values()])))
+
+    def exists(reference):
+        path, _hash, anchor = reference.partition("#")
+        return (ROOT / path).exists() and anchor in {"", *list_anchors(ROOT / path)}
+
+    assert [reference for reference in sorted(references) if not exists(reference)] == []
+
+
 @pytest.mark.parametrize("folder", ["docs", "docs/es", "docs/decisions"])
 def test_the_index_lists_every_page(folder: str) -> None:
     index = (ROOT / folder / "README.md").read_text()

@@ -106,7 +106,7 @@ class Page:
         self.is_written = False  # whether the output goes into the page, so that it must fit the page's text
         text = find_page(name, language).read_text()
         self._text = "".join(text[start:end] for start, end in _find_sections(name, text, sections))
-        self._pending = list_commands(name, language, sections)
+        self._pending = _list_commands(name, language, sections)
         self._outputs: list[tuple[str, int, Output]] = []  # page, number of the command in it, output
         self._terminals = ExitStack()
 
@@ -241,7 +241,7 @@ def find_page(name: str, language: str) -> Path:
     return ROOT / "docs" / ("" if language == "en" else language) / f"{name}.md"
 
 
-def list_commands(name: str, language: str, sections: Sequence[str] = ()) -> dict[int, str]:
+def _list_commands(name: str, language: str, sections: Sequence[str] = ()) -> dict[int, str]:
     """Return the commands in these sections of a page, by their number in the whole page."""
     text = find_page(name, language).read_text()
     spans = _find_sections(name, text, sections)
