@@ -19,7 +19,7 @@ from benchmarks.processes import Model, groups_of, independent
 from benchmarks.simulate_verdicts import shown
 from experimento.capacity.search import LoadProbe, search_capacity
 from experimento.cli.capacity import count_probe_requests
-from experimento.judgement.requirements import parse_requirement
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import Verdict, decide_verdict
 
 LIMITS = 50, 4_000  # each search draws its limit log-uniformly from this range

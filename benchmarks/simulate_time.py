@@ -22,12 +22,12 @@ from benchmarks.simulate_verdicts import SEED, TARGET, Cell, print_table
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import RequirementResult
-from experimento.judgement.requirements import parse_requirement
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags
 from experimento.stats.outage import parse_outage
 from experimento.stats.planning import make_goal
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.sequential import make_ordered_test
 
 Load = Mapping[str, Any]  # as in `run.json`

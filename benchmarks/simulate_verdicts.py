@@ -24,10 +24,10 @@ from experimento.comparison.two_runs import RANKS, estimate_percentiles
 from experimento.judgement.downtime import find_outages, judge_time
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
-from experimento.judgement.requirements import parse_requirement
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, Flags, exact
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import (
     PLAIN_FAILURE,

@@ -30,7 +30,6 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Seconds
 from experimento.cli.options.requirements import outage, parse_requirements, require
 from experimento.exits import Exit
-from experimento.judgement.requirements import Requirement
 from experimento.output.progress import make_console
 from experimento.output.terminal import echo, make_painter, print_document
 from experimento.reports.judge_folder import get_default_requirements
@@ -38,6 +37,7 @@ from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.stats.intervals import ALPHA
 from experimento.stats.outage import DeclaredOutage
+from experimento.stats.requirements import Requirement
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import ClosedModel, OpenModel

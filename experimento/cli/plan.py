@@ -20,11 +20,11 @@ from experimento.cli.options import system as option
 from experimento.cli.options.quantities import Choice, Count, Rate
 from experimento.cli.options.requirements import outage
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse_requirement
 from experimento.output.document import Table
 from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.planning import PlanningGoal, make_goal
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.arrivals import Arrivals
 
 if TYPE_CHECKING:

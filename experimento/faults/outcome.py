@@ -11,13 +11,13 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.judgement.masking import DEFAULT_HOLD, flag_during_faults, list_fault_spans
 from experimento.judgement.measures import Measures, compute_share_by_time, count_unknown_outcomes, measure_run
-from experimento.judgement.requirements import MASKED, OF_MONITOR
 from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, Floats
+from experimento.stats.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Estimate, estimate_rate
 
 SERVICE = 0.99  # default availability target, both overall and after the fault

@@ -19,7 +19,6 @@ from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.masking import list_fault_spans
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import (
     HEADLINES,
@@ -56,6 +55,7 @@ from experimento.reports.detection import format_percentile, list_measured_rows,
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
 from experimento.reports.run_report import get_headline
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_ERROR = 600  # characters

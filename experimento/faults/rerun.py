@@ -9,7 +9,7 @@ from experimento.faults.experiment import FaultLoad, compute_excused_window
 from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.report import count_deciding_repetitions
 from experimento.faults.runner import FaultRun
-from experimento.judgement.requirements import MASKED, OF_MONITOR
+from experimento.stats.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Verdict
 from experimento.system.file.fault_tables import MOST_REPETITIONS
 

@@ -3,7 +3,6 @@
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from http import HTTPStatus
 from math import inf
 from typing import Any
 
@@ -21,16 +20,16 @@ from experimento.judgement.models import (
     RequirementResult,
     TrailSample,
 )
-from experimento.judgement.requirements import MetricKind, Requirement, decide_count, make_result
+from experimento.judgement.requirements import decide_count, make_result
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import Sample, StoredFinding
-from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
+from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.verdict import Verdict
 
 SHOWN = 10  # reasons
-GATEWAY_ERRORS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)  # the application may have accepted the request
 _NUMBER = re.compile(r"\d+(?:[.,]\d+)*")
 
 

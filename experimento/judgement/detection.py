@@ -10,11 +10,11 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import Detection, FalseAlarms, MissShare, Percentile, RepetitionEntry, ReportTimes
-from experimento.judgement.requirements import DETECTION, RECOVERY_DETECTION, MetricKind, Requirement
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.stats import intervals
 from experimento.stats.intervals import Floats, exact
+from experimento.stats.requirements import DETECTION, RECOVERY_DETECTION, MetricKind, Requirement
 
 HOUR = 3_600e6  # microseconds
 _SHARES = (0.5, 0.95)  # percentiles that are reported without a requirement

@@ -12,19 +12,12 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
-from experimento.judgement.requirements import (
-    COMPLIES,
-    FALSE_ALARMS,
-    RECOVERY_DETECTION,
-    MetricKind,
-    Requirement,
-    decide_count,
-    make_result,
-)
+from experimento.judgement.requirements import COMPLIES, decide_count, make_result
 from experimento.runs.detection import Observations, Sighting
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Interval, exact
+from experimento.stats.requirements import FALSE_ALARMS, RECOVERY_DETECTION, MetricKind, Requirement
 from experimento.stats.verdict import Verdict, compare_with_target
 
 _TIME_CONCLUSIONS = {

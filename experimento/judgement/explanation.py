@@ -7,13 +7,14 @@ from comun.config.durations import spoken
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from experimento.judgement.models import RequirementResult as Item
-from experimento.judgement.requirements import MetricKind, Requirement, make_result
+from experimento.judgement.requirements import make_result
 from experimento.judgement.wording import (
     describe_interval,
     explain_plain_failure,
     explain_small_sample,
     explain_wide_miss,
 )
+from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.verdict import (
     Judgement,
     Verdict,

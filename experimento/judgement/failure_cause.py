@@ -19,7 +19,6 @@ from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import select_requests
 from experimento.judgement.measures import Measures, flag_late, flag_untimed
 from experimento.judgement.models import Accounting, Summary
-from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.judgement.wording import get_stage_title
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
@@ -27,6 +26,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags
+from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.verdict import Verdict
 
 

@@ -23,7 +23,7 @@ from experimento.judgement.measures import (
     measure_run_progress,
 )
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import MetricKind, Requirement, make_result
+from experimento.judgement.requirements import make_result
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
@@ -36,6 +36,7 @@ from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, is_clustered, longest_failure_run
 from experimento.stats.outage import count_affected_requests, read_declared_outage
+from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.time_claim import add_time_claim
 from experimento.stats.verdict import (

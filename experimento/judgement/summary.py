@@ -53,7 +53,6 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
-from experimento.judgement.requirements import DEFAULT, MASKED, Requirement
 from experimento.judgement.wording import explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
@@ -63,6 +62,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats, exact, lower_bounds, upper_bounds
 from experimento.stats.outage import count_affected_requests, read_declared_outage
+from experimento.stats.requirements import DEFAULT, MASKED, Requirement
 from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
 
 

@@ -9,7 +9,6 @@ from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
 from experimento.exits import Exit
 from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Share, Summary, TimeAvailability
-from experimento.judgement.requirements import MetricKind
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import RequestOutcome
@@ -17,6 +16,7 @@ from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
 from experimento.stats.formatting import round_share
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
+from experimento.stats.requirements import MetricKind
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
 STAGE_TITLES = {

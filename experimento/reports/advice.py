@@ -8,9 +8,9 @@ from comun.i18n.language import _
 from comun.installation import shell_join
 from comun.text import clean
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import MASKED, OF_MONITOR
 from experimento.stats.intervals import ALPHA
 from experimento.stats.planning import make_goal
+from experimento.stats.requirements import MASKED, OF_MONITOR
 
 _LONGEST_COMMAND = 2_000  # characters
 _EXAMPLE_OUTAGE = 5  # seconds

@@ -9,10 +9,10 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.requirements import MASKED
 from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
+from experimento.stats.requirements import MASKED
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {

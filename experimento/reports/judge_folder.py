@@ -11,13 +11,13 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import TooLarge
 from comun.reasons import reason
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
+from experimento.stats.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 
 
 def get_default_requirements() -> tuple[Requirement, ...]:

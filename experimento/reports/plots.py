@@ -4,8 +4,8 @@ from math import floor, log10
 from typing import Any
 
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import DETECTION, MetricKind
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import DETECTION, MetricKind
 
 _MOST_TICKS = 5  # their labels fit a phone
 

@@ -16,7 +16,6 @@ from experimento.judgement import wording
 from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import MASKED, OF_MONITOR, MetricKind
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Answer,
@@ -47,6 +46,7 @@ from experimento.reports.run_events import summarize_events
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
+from experimento.stats.requirements import MASKED, OF_MONITOR, MetricKind
 from experimento.stats.verdict import Verdict
 
 EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}

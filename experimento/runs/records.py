@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from datetime import datetime
 from enum import StrEnum
+from http import HTTPStatus
 from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TextIO, TypeVar
@@ -34,6 +35,7 @@ DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _LINES_PER_CHECK = 1_000  # between checks of the free memory
 _LONG_LINE = 500  # bytes
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
+GATEWAY_ERRORS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)  # the application may have accepted the request
 
 
 class UnreadableRun(SuiteError):

@@ -10,9 +10,9 @@ from comun.installation import shell_join
 from comun.secrets import mask
 from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.requirements import MetricKind, parse_requirement
 from experimento.reports.advice import build_open_load_command
 from experimento.runs.records import Record
+from experimento.stats.requirements import MetricKind, parse_requirement
 from experimento.stats.verdict import Verdict
 from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel

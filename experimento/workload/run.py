@@ -20,7 +20,6 @@ from comun.i18n.language import N_, _, joined
 from experimento.exits import Exit
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import MetricKind, Requirement
 from experimento.judgement.wording import format_setting
 from experimento.output.progress import make_console
 from experimento.output.terminal import echo
@@ -31,6 +30,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
+from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence.interface import Evidence, make_evidence

@@ -15,10 +15,10 @@ from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
 from experimento.faults.report import render_page
 from experimento.faults.runner import FaultRun
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
 from experimento.runs.events import Event, EventKind
+from experimento.stats.requirements import parse_requirement
 from tests.support.browser import find_browser
 from tests.support.made_run import make_run
 from tests.support.panel_stub import PanelStub, make_check, make_current, make_fault_run, make_target

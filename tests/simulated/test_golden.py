@@ -22,13 +22,13 @@ from experimento.comparison.history import split_history
 from experimento.comparison.repetition import collect_figures, compare_runs
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.judgement.measures import measure_run
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import page
 from experimento.reports.formats import render
 from experimento.runs.events import Event, EventKind
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
+from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import START, make_run, reconcile
 from tests.support.reports import judged, past
 from tests.support.witnesses import Event as Line

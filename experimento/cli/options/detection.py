@@ -13,10 +13,10 @@ from experimento.faults.detection import describe_missing_monitor
 from experimento.faults.experiment import LEAST_REPETITIONS, RepeatPlan
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
-from experimento.judgement.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
 from experimento.output.terminal import echo
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
+from experimento.stats.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
 from experimento.system.file.fault_tables import MOST_REPETITIONS, Monitor
 from experimento.system.reading import System
 

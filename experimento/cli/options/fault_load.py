@@ -20,11 +20,11 @@ from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
 from experimento.faults.detection import choose_timing
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
-from experimento.judgement.requirements import Requirement
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import Requirement
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove

@@ -9,10 +9,10 @@ from click.core import ParameterSource
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
-from experimento.judgement.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import parse_outage
+from experimento.stats.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
 
 if TYPE_CHECKING:
     from experimento.system.reading import System

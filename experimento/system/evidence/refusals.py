@@ -17,8 +17,7 @@ from experimento.account.directory import resolve_requests
 from experimento.account.effects import CombinedWitness, Effects
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Task, find_request
-from experimento.judgement.accounting import GATEWAY_ERRORS
-from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
 from experimento.system.file.schema import Request
 from experimento.system.request.answers import is_accepting
 

@@ -20,10 +20,9 @@ from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
 from experimento.causes.catalogue import DIAGNOSES
-from experimento.judgement import requirements
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import NAME, NAME_RULE
-from experimento.stats import outage
+from experimento.stats import outage, requirements
 from experimento.system.file.fault_tables import CommandFault, Monitor
 from experimento.system.file.http_tables import PLACEHOLDER, HttpRequest, Setup
 from experimento.system.file.values import (
@@ -134,7 +133,7 @@ class Application(Table):
     brief_tasks: tuple[str, ...] = ()
     """Tasks that the proof rates as brief, whatever it measures."""
     treat_as: Annotated[dict[str, Treatment], AfterValidator(_spell_treatments)] = {}
-    """Overrules a guess from an effect's name with `payment`, `bookkeeping` or `work`."""
+    """Overrules a guess from an effect's name with `payment`, `bookkeeping` or `work`; from a column's, with `work`."""
     longest: Time = 600.0
     """Maximum duration of a task."""
     consumer_timeout: Time = 1800.0

@@ -25,8 +25,7 @@ from comun.inputs.quantities import (
 )
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.quantities import Choice, Count, Rate
-from experimento.judgement import requirements
-from experimento.stats import outage
+from experimento.stats import outage, requirements
 from experimento.workload.arrivals import parse_shape
 
 READERS = (number, count, share, duration, rate, size, time_range, boolean, quantities.rate_range)

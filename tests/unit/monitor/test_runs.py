@@ -8,7 +8,7 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
-from experimento.judgement.requirements import MetricKind
+from experimento.stats.requirements import MetricKind
 from monitor.dashboard.responses import REQUIREMENT_KINDS
 from monitor.dashboard.run_process import Order, RunProcess, RunRefused
 from monitor.dashboard.runs import MAX_RUNS, Runs

@@ -14,10 +14,10 @@ from comun.config.settings import Settings
 from comun.messages import Status
 from experimento.account import collect
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome
+from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel

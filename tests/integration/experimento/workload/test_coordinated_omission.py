@@ -10,9 +10,9 @@ import pytest
 from rich.console import Console
 
 from comun.config.settings import Settings
-from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.runs import records
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import PreparedRun, RunSpec
 from tests.integration.experimento.workload.test_load_against_stub import NOW

@@ -11,11 +11,11 @@ from rich.console import Console
 from comun.config.settings import Settings
 from comun.ids import new_id, requested_at
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse_requirement
 from experimento.reports.run_report import get_headline
 from experimento.runs.latency import HOPS
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.trails import Trail, align_clock
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import PreparedRun, RunSpec
 from tests.support.monitored import monitor_at

@@ -7,11 +7,11 @@ import pytest
 from rich.console import Console
 
 from comun.config.settings import Settings
-from experimento.judgement.requirements import parse_requirement
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records
 from experimento.runs.records import Record
 from experimento.stats import outage
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import count_requests_needed
 from experimento.workload.client import LoadClient
 from experimento.workload.load import ClosedModel, LoadGenerator, MonotonicClock, OpenModel

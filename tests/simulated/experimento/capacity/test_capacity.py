@@ -8,8 +8,8 @@ import pytest
 
 from experimento.capacity.probing import Prober
 from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.execution import LoadResult
 from experimento.workload.load import GeneratorStats
 from experimento.workload.run import FinishedRun

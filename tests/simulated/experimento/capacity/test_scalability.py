@@ -11,8 +11,8 @@ import pytest
 from experimento.capacity.report import fit_probes, render_page, serialise_search, summarize_search
 from experimento.capacity.scalability import fit_scalability
 from experimento.capacity.search import Capacity, LoadProbe, SearchEnd
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.execution import LoadResult
 from experimento.workload.load import GeneratorStats
 from experimento.workload.run import FinishedRun

@@ -14,12 +14,12 @@ from experimento.faults.detection import estimate_end, estimate_min_seconds
 from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
-from experimento.judgement.requirements import parse_requirement
 from experimento.reports import formats
 from experimento.reports.detection import list_detection_rows
 from experimento.runs import detection, run_folder
 from experimento.runs.events import Event, EventKind
 from experimento.stats import intervals as repetitions
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import mark_refuting
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run, write_run

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.records import RequestOutcome
+from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run
 
 

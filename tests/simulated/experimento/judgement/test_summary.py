@@ -14,7 +14,6 @@ from experimento.exits import Exit
 from experimento.judgement.accounting import group_reasons
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures, compute_share_by_time, measure_run
-from experimento.judgement.requirements import DEFAULT, parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
 from experimento.runs import records, run_folder
@@ -23,6 +22,7 @@ from experimento.runs.latency import HOPS
 from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
+from experimento.stats.requirements import DEFAULT, parse_requirement
 from tests.support.made_run import START, make_run, reconcile, write_run
 
 _SCHEMA = Path(__file__).parents[4] / "docs/schemas/summary-1.json"

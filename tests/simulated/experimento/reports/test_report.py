@@ -16,7 +16,6 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from comun.i18n.figures import count, percent
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.judgement.wording import format_setting
 from experimento.reports.formats import FORMATS, render
@@ -24,6 +23,7 @@ from experimento.reports.run_report import render_text
 from experimento.runs.events import Event, EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run, reconcile
 
 HOSTILE = '<script>alert("1")</script>|\x00\n=cmd()'

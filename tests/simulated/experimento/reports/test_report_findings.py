@@ -8,9 +8,9 @@ import pytest
 from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import Finding, to_document
 from experimento.causes.model import Fact
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
+from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run
 
 FINDING = Finding(

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from comun.ids import new_id
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
+from experimento.stats.requirements import parse_requirement
 from experimento.workload.load import ClosedModel, OpenModel
 
 START = 1_795_000_000_000_000

@@ -1,7 +1,7 @@
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.judgement.requirements import DEFAULT, MetricKind, parse_requirement
+from experimento.stats.requirements import DEFAULT, MetricKind, parse_requirement
 
 
 @pytest.mark.parametrize(

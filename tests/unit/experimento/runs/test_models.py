@@ -10,11 +10,11 @@ from pydantic import TypeAdapter
 from comun.config.settings import ROOT
 from comun.i18n.language import _
 from experimento.judgement.models import Summary
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs import run_folder
 from experimento.runs.models import RunPlan
 from experimento.runs.validation import WrongShape, validate
+from experimento.stats.requirements import parse_requirement
 
 STORED_RUNS = sorted(path.parent for path in (ROOT / "tests" / "fixtures").glob("*/runs/*/run.json"))
 

@@ -17,10 +17,10 @@ from comun.messages import Status
 from experimento.cli import compare
 from experimento.cli import report as cli_report
 from experimento.exits import Exit
-from experimento.judgement.requirements import parse_requirement
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import LedgerUnreadable, Trail
+from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.suite_evidence import SuiteNotLocal
 from experimento.workload.run import conclude_run
 from tests.support.made_run import START, make_run, reconcile, write_run
