@@ -193,9 +193,10 @@ def test_the_log_manager_reads_the_names_without_the_secrets(tmp_path):
 def test_the_examples_of_the_manual_are_valid(tmp_path, page):
     examples = re.findall(r"```toml\n(.*?)```", (ROOT / page).read_text(), re.DOTALL)
     assert examples
+    variables = {"APP_BROKER_URL": "redis://broker.example/0", "EXPORT_TOKEN": SECRET}
     for example in examples:
         (path := tmp_path / "t.toml").write_text(example)
-        assert len(targets_file.read(path, lambda name: SECRET)) == example.count("[[target]]")
+        assert len(targets_file.read(path, variables.get)) == example.count("[[target]]")
 
 
 CRON = '[[target]]\nname = "a"\ncron = "@daily"\n'
