@@ -39,8 +39,8 @@ def test_the_operator_learns_which_target_is_down_and_why(page: Page) -> None:
     assert page.project.terminals["up"].wait(60) == 0
 
 
-@pytest.mark.page("alerts", sections=["Get an alert when a target goes down"], ports=[8001, 8025])
-def test_a_target_that_goes_down_and_recovers_sends_two_mails(page: Page) -> None:
+@pytest.mark.page("alerts", ports=[8001, 8025])
+def test_a_target_that_goes_down_and_recovers_has_an_incident_and_two_mails(page: Page) -> None:
     page.save("inbox.py", "class Inbox")
     page.skip("pip install aiosmtpd")
     page.start("python inbox.py", "Listening", terminal="inbox")
@@ -51,17 +51,11 @@ def test_a_target_that_goes_down_and_recovers_sends_two_mails(page: Page) -> Non
     page.save("targets.toml", "[[target]]")
     page.start("up --targets", READY).keep(PANEL)
     wait_until(lambda: re.search("(Caído|Down): site", page.project.read("inbox.txt")), 60)
+    assert page.run("api/incidents", until='"code": "refused"').has('"recovered": null')
+    page.run("/metrics", until='suite_target_up{target="site"} 0').keep(("incidents_total", "suite_target_up"))
     page.start("http.server", "Serving", terminal="site").keep("Serving")
     assert page.run("cat inbox.txt", until="(Recuperado|Recovered): site").has("conexión rechazada|connection refused")
     page.run("alerts.jsonl", until='"status": "unavailable"')
-
-
-@pytest.mark.page("alerts", sections=["Read a target's state, incidents and metrics"], ports=[8001])
-def test_the_api_and_the_metrics_show_an_open_incident(page: Page) -> None:
-    page.save("targets.toml", "[[target]]")
-    page.start("up --targets", READY).keep(PANEL)
-    assert page.run("api/incidents", until='"code": "refused"').has('"recovered": null')
-    page.run("/metrics", until='suite_target_up{target="site"} 0')
 
 
 @pytest.mark.page("targets", sections=["Watch services and scheduled jobs"], ports=[8001])
@@ -90,7 +84,7 @@ def test_the_operator_restarts_a_process_and_stops_the_suite(page: Page) -> None
     assert page.run("stop").has("LOGS_MAX_SIZE")
 
 
-@pytest.mark.page("operations", sections=["Deployment"])
+@pytest.mark.page("operations", sections=["Several machines"])
 def test_a_check_passes_through_two_machines(page: Page, tmp_path: Path) -> None:
     with redis_server(tmp_path) as port:
         page.replacements["10.0.0.5:6379"] = f"127.0.0.1:{port}"
@@ -128,5 +122,4 @@ def test_check_tries_a_site_a_port_and_a_queue_once(page: Page, tmp_path: Path) 
         page.save("targets.toml", "[[target]]")
         page.run("check targets.toml", Exit.NOT_MET, until="✓ site .* ✕ cache .* ✓ emails ")
         page.run("--nagios", until="^OK - ")
-        page.skip("emails", "--liveness")  # they need a frozen worker and a backlog: see test_check_once.py
         page.project.stop("worker")
