@@ -133,4 +133,5 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
         assert statuses == [401, 401, 200]
-        assert list(reader.sections) == ["When an edit fails"]  # test_edited_roles.py has its cases
+        # test_edited_roles.py has the cases of the first, and test_student_guides.py follows the second.
+        assert list(reader.sections) == ["When an edit fails", "Configuring the receptor"]
