@@ -203,7 +203,7 @@ def test_the_guides_reminder_is_sent_twice_until_it_is_claimed(page):
     with redis_server(page.directory, "--appendonly", "yes", port=page.ports[6379]):
         page.run("export")
         page.run("--detach").keep()
-        page.run(" init ", until="diary.remind")
+        page.run(" init ", until="diary.remind").keep("^✓ (Tarea periódica|Periodic task)", "^(Escrito|Written)")
         page.run("--overlaps", Exit.NOT_MET).keep(finding)
         assert count_most_copies() == 2
 

@@ -19,7 +19,7 @@ _FAULTS = {  # that every call of a kind can meet
 
 
 class Verdict(StrEnum):
-    """The rows of the table in docs/diagnose.md, the cases that it leaves open, and those that may stay undecided."""
+    """The rows of the table in docs/harm.md, the cases that it leaves open, and those that may stay undecided."""
 
     COMPLETE = "complete"
     REPEATED = "repeated"
