@@ -1,4 +1,4 @@
-"""Follow the engineer's tutorial to a passing proof, and write its output there and in the guides."""
+"""Follow the engineer's tutorial to a passing proof, and write its output there and in diagnose.md."""
 
 import re
 import shutil
@@ -34,12 +34,13 @@ def start_and_diagnose(page: Page) -> Output:
     page.skip("pip install")  # PYTHONPATH has the package
     for command in ("cp -r", "redis-server", "start.sh"):
         page.run(command).keep()
-    init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"), ("^(Escrito|Written)", None))
+    init = page.run(" init ").keep(("^(Se envía|Sending)", "^✓ (Tareas|Tasks)"))
+    assert init.has("(Escrito|Written): ")
     assert init.has("store.charge → store.ship → store.tell")
     assert not init.has("CELERY_ACCOUNTING_PAUSES")  # the shop already has it
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
     assert "errors = true" in page.project.read("shop/experiment.toml")
-    page.run(" check ").keep(("^(El archivo funciona|The file works)", None))
+    page.run(" check ").keep(("^(El archivo funciona|The file works)", " diagnose "))
     settle_durations(page)
     diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep(HEADLINE)
     assert page.block("task_acks_late") in diagnosis.text
@@ -65,8 +66,9 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
     assert losses.has("(Reinicios|Restarts): 1")
     assert not losses.has("Reiniciando|Restarting")
-    page.copy(losses, "diagnose").keep(SUMMARY, FIRST_FINDING)
-    assert page.run(" accept ").has("store.ship")
+    page.copy(losses, "diagnose").keep(SUMMARY)
+    accepted = page.run(" accept ").keep(("^(Aceptado ahora|Accepted now)", r"mails\.txt"), "^(Se añadió|Added) ")
+    assert accepted.has("store.ship")
     fix_the_charge(page)
     shutil.copytree(ROOT / "deploy" / "ci", page.directory / "deploy" / "ci")
     for command in ("stop.sh", "kill", "mkdir", "cp deploy"):
@@ -84,8 +86,6 @@ def fix_the_charge(page: Page) -> None:
     page.run("stop.sh").keep()
     repeats = page.run("--prove", Exit.NOT_MET).keep(CHANGES, FIRST_FINDING)
     assert repeats.has(r"✕ 1\. [^`]+`store\.charge`.*Idempotency-Key")
-    for guide in ("errors", "remedies"):
-        page.copy(repeats, guide).keep(FIRST_FINDING)
 
     module.write_text(charge.sub(page.block("Idempotency-Key"), module.read_text()))
     page.run("stop.sh").keep()
