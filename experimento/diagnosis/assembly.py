@@ -13,7 +13,7 @@ from experimento.diagnosis.report.error_text import list_unexamined_errors
 from experimento.diagnosis.report.patch_text import WEAK_BASELINES
 from experimento.diagnosis.report.risk_text import format_task_names
 from experimento.diagnosis.risk_rating import rate_after_proof
-from experimento.diagnosis.unmatched import check_effect_names
+from experimento.diagnosis.unmatched import check_column_names, check_effect_names
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.row_harms import drop_isolation_doubts, drop_lone_abandoned_lock
 from experimento.proof.model.points import Doubt, name_effect
@@ -35,6 +35,7 @@ def add_usual_effects(
         effects=usual.effect_count,
         request_effects=tuple(usual.list_effects()),
         assumptions=list_assumptions(usual),
+        unmatched=(*report.unmatched, *check_column_names(usual)),
         bookkeeping=tuple(usual.bookkeeping),
         hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
     )

@@ -11,6 +11,7 @@ from experimento.diagnosis.acceptance import Coverage, is_listed, name_kind
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
+from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.harm import Harm
 from experimento.proof.model.points import EffectDifference, name_effect
 from experimento.system.file.schema import ANY_CRASH
@@ -64,8 +65,8 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     if app and report.request_effects:
         yield from _check_items("`[app] ignore_effects`", app.ignore_effects, seen)
         tables = {name_effect(kind, target) for kind, target in seen if kind == EffectKind.SQL}
-        # Only a handler may write a column, so it is enough that the request writes its table.
-        effects = [name for name in app.treat_as if name.rpartition(".")[0] not in tables]
+        columns = {name for name, way in app.treat_as.items() if way == "work" and name.rpartition(".")[0] in tables}
+        effects = [name for name in app.treat_as if name not in columns]  # `check_column_names` has the others
         yield from _check_items("`[app] treat_as`", effects, seen)
     ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
@@ -73,6 +74,15 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
         if table.is_known and not table.risk:
             facts = _check_table(table, report, coverage, seen)
             yield from (fact for fact in facts if fact.values.get("entry") not in ignored)
+
+
+def check_column_names(usual: UsualRequest) -> Iterator[Fact]:
+    """Yield a fact for each entry of `treat_as` that names one of the request's tables, but none of its columns."""
+    columns = {name_effect(EffectKind.SQL, f"{table}.{column}") for table, column in usual.collect_column_values()}
+    tables = {name.rpartition(".")[0] for name in columns}
+    for name, treatment in usual.declared.treatments.items():
+        if treatment == "work" and name not in columns and name.rpartition(".")[0] in tables:
+            yield _describe("`[app] treat_as`", name, columns)
 
 
 def _check_table(table: Acceptance, report: DiagnosisReport, coverage: Coverage, seen: _Effects) -> Iterator[Fact]:

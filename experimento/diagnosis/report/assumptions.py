@@ -83,11 +83,7 @@ def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
 
 def _list_column_guesses(usual: UsualRequest) -> Iterator[Fact]:
     """Yield the guesses about columns that a request leaves empty, since a handler or a repeat may fill those."""
-    last_values: dict[tuple[str, str], Sequence[str]] = {}
-    for row in (row for _owner, effect in usual.last.recording.effects for row in effect.changes or ()):
-        for values in filter(None, (row.before, row.after)):
-            last_values |= {(row.table, column): value for column, value in values.items()}
-    for (table, column), value in last_values.items():
+    for (table, column), value in usual.collect_column_values().items():
         if NULL in value and any(usual.declared.guess_column(guess, table, column) for guess in _COLUMN_GUESSES):
             name = name_effect(EffectKind.SQL, f"{table}.{column}")
             yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name)} = "work"')

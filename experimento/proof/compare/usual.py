@@ -183,6 +183,14 @@ class UsualRequest:
         effects = [effect for _owner, effect in self.last.recording.effects if effect.kind is EffectKind.SQL]
         return any(effect.changes is None and effect.item for effect in effects)
 
+    def collect_column_values(self) -> dict[tuple[str, str], Sequence[str]]:
+        """Return the digests of the last value in each column of the rows that it writes, by table and column."""
+        last_values: dict[tuple[str, str], Sequence[str]] = {}
+        for row in (row for _owner, effect in self.last.recording.effects for row in effect.changes or ()):
+            for values in filter(None, (row.before, row.after)):
+                last_values |= {(row.table, column): value for column, value in values.items()}
+        return last_values
+
     def list_effects(self) -> list[RequestEffect]:
         """Return the distinct effects of one request in order, without its writes to a cache."""
         effects = self.last.recording.effects

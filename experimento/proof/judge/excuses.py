@@ -111,10 +111,11 @@ class RecordedFailure(Excuse):
         if effect.action is Action.REMOVE:
             return False
         writes = [write for write in list_column_writes(effect) if NULL not in write.value]
-        return is_lasting or any(
-            declared.guess_column(Guess.FAILURE, write.table, write.column) or AttemptCounter.is_counter(write)
-            for write in writes
-        )
+        undeclared = [write for write in writes if not declared.is_work_column(write.table, write.column)]
+        if any(Guess.FAILURE.fits(write.column) or AttemptCounter.is_counter(write) for write in undeclared):
+            return True
+        is_declared_work = undeclared != writes and all(write.is_stamp for write in undeclared)
+        return is_lasting and not is_declared_work
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
         failed_rows = {change.row for record in analysis.handling.records for change in record.changes or ()}

@@ -29,6 +29,10 @@ class Declarations:
     def find_treatment(self, kind: EffectKind, target: str) -> Treatment | None:
         return self.treatments.get(f"{kind} {target}") or self.treatments.get(kind.value)
 
+    def is_work_column(self, table: str, column: str) -> bool:
+        """Return whether the file has an entry such as `treat_as."sql jobs.error_rate" = "work"`."""
+        return self.treatments.get(f"{EffectKind.SQL} {table}.{column}") == "work"
+
     def guess_column(self, guess: Guess, table: str, column: str) -> bool:
-        """Return whether a column's name fits a guess. An entry such as `sql jobs.error_rate` overrules the name."""
-        return guess.fits(column) and self.treatments.get(f"{EffectKind.SQL} {table}.{column}") != "work"
+        """Return whether a column's name fits a guess, unless the file overrules it."""
+        return guess.fits(column) and not self.is_work_column(table, column)

@@ -15,6 +15,7 @@ from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials
 from experimento.diagnosis.report.assumptions import list_assumptions
 from experimento.diagnosis.report.render import render_text
+from experimento.diagnosis.unmatched import check_column_names
 from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import RecordedFailure
 from experimento.proof.judge.model import Handling
@@ -29,7 +30,7 @@ from experimento.proof.shared_trials import is_claim_standing, plan_shared_deplo
 from experimento.proof.wording import describe_noted_error
 from experimento.system.file.schema import Application
 from tests.support.recordings import list_recordings, load_recording
-from tests.support.trials import TASK, call, insert, make_trial, update
+from tests.support.trials import TASK, call, insert, make_trial, save, update
 from tests.unit.experimento.proof.test_severity import make_usual, time_run
 
 MAIL = call("mail", "smtp:25", line=1)
@@ -133,12 +134,21 @@ def test_the_file_overrules_the_guess_that_a_column_dates_the_last_write():
 @pytest.mark.parametrize(("table", "is_guessed"), [("jobs", False), ("others", True)])
 def test_the_file_overrules_the_guesses_about_a_handlers_column(table, is_guessed):
     declared = Declarations(treatments={"sql jobs.error_rate": "work", "sql jobs.next_step": "work"})
-    assert RecordedFailure.is_record(update(table, "error_rate", 0, 5), declared, is_lasting=False) is is_guessed
+    fallback = update(table, "error_rate", 0, 5)
+    assert RecordedFailure.is_record(fallback, declared, is_lasting=False) is is_guessed
+    assert RecordedFailure.is_record(fallback, declared, is_lasting=True) is is_guessed
+    assert RecordedFailure.is_record(save(fallback, update(table, "state", 0, 5)), declared, is_lasting=True)
 
     evidence, usual = make_trial([MAIL], [], Trial.TASK_ERROR, next_tick=NextTick(task=TASK, interval=60))
     handling = Handling(records=[update(table, "next_step", 0, 5)])
     analysis = replace(analyze(evidence, ERROR_POLICY, usual), handling=handling, declared=declared)
     assert Continuation(analysis).is_rescheduled is is_guessed
+
+
+def test_a_mistyped_column_is_named_with_the_nearest_one():
+    _evidence, usual = make_trial([update("jobs", "error_rate", 0, 5)], [])
+    (fact,) = check_column_names(declare(usual, treat_as={"sql jobs.eror_rate": "work", "sql jobs.error_rate": "work"}))
+    assert (fact.values["entry"], fact.values["nearest"]) == ("sql jobs.eror_rate", "sql jobs.error_rate")
 
 
 def test_a_doubt_beside_an_accepted_payment_is_rated_by_itself():
