@@ -175,6 +175,7 @@ class Repeater:
             ):
                 self._mark_missed(failure)
         elif failure["outcome"] == "seen":
+            # A monitor that is slow to report a fault may be as slow to reset.
             self._quiet_period = max(self._quiet_period, (observer.changes[-1].at - failure["end"]) * 3 // 2)
             self._prove_earlier_misses()
         if (undo_at := failure["end"] + self._observations.get("hold", 0)) > self._now():
@@ -215,7 +216,11 @@ class Repeater:
         return sighting
 
     def _find_doubt(self, state: ReportedState, start: int, middle: int) -> tuple[int, Obstacle] | None:
-        """Return since when and why the lack of a report proves no miss; None if it does."""
+        """Return since when and why the lack of a report proves no miss; None if it does.
+
+        A miss needs evidence that the source is the right one. Either `down` has matched before and the source is still
+        live, or the source says "up" in the second half of the wait.
+        """
         observer = self._observer
         for first, last, cause in observer.blind:
             if last > start:

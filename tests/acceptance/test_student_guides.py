@@ -35,8 +35,16 @@ def read_verdicts(page: Page) -> dict[str, str]:
     return {item["subject"]: item["verdict"] for item in fault["requirements"]}
 
 
+@pytest.mark.page("tutorial-student", sections=["A tour of the experiment"])
+def test_the_call_center_meets_its_requirement_and_its_files_add_up(page: Page) -> None:
+    page.start("make run", "Todo listo|Ready after", instead="python -m experimento up").keep()
+    page.run("test_monitor.py").keep(ANSWER)
+    page.run("verify")
+    page.run("experimento stop").keep()
+
+
 @pytest.mark.timeout(1_500)  # writing the page takes two runs of up to 72 crashes
-@pytest.mark.page("tutorial-student", sections=["Tutorial: prove detection and masking"], ports=[5200])
+@pytest.mark.page("tutorial-student", sections=["Prove detection and masking"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> None:
     if not page.is_written:
@@ -59,11 +67,6 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> No
     assert read_verdicts(page) == {"masked": "not_met"}
     page.run("replicas.py stop")
 
-    page.start("make run", "Todo listo|Ready after", instead="python -m experimento up").keep()
-    page.run("test_monitor.py").keep(ANSWER)
-    page.run("verify")
-    page.run("experimento stop").keep()
-
 
 @pytest.mark.page("faults", sections=["Detection and masking"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
@@ -80,7 +83,7 @@ def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     page.run("replicas.py stop")
 
 
-@pytest.mark.page("faults", sections=["Fault injection"])
+@pytest.mark.page("faults", sections=["Example: kill a worker under load"])
 def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
     if not page.is_written:
         page.replacements["platform-kill"] = "platform-kill --duration 10s --threads 10"
