@@ -1,7 +1,7 @@
 """Read a list of ids: plain, quoted, with a header, as CSV or JSON, or as a database shell prints it.
 
 Ids that the caller already knows are the best evidence of the layout. Without them the column is chosen by its name and
-its values, and a table with several plausible columns is rejected. docs/inputs.md lists the rules.
+its values, and a table with several plausible columns is rejected. docs/inputs.md lists the forms.
 """
 
 import re
@@ -182,7 +182,11 @@ class _Reader:
     def _find_column(
         self, header: Sequence[str], sample: Sequence[Sequence[str]], rows: Callable[[], Iterable[Sequence[str]]]
     ) -> int:
-        """Return the index of the column of ids. Raises AmbiguousIds unless exactly one is plausible."""
+        """Return the index of the column of ids. Raises AmbiguousIds unless exactly one is plausible.
+
+        A single column that is evident from its name or its UUIDs normally wins. Otherwise the candidates are the
+        columns with known ids, then the evident ones, then those whose values could be ids.
+        """
         columns = {
             index: values
             for index in range(min(max(map(len, sample)), _SAMPLE))
