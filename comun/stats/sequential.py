@@ -1,7 +1,15 @@
 """Anytime-valid sequential test of the failure rate, used by `--until-decided` and the panel.
 
-Each direction is a mixture of betting martingales. Decision 0024 and the statistics pages in docs/ give the argument
-and the error rates.
+Each direction is a mixture of betting martingales. Decision 0024 gives the reasons, and docs/statistics.md the error
+rates.
+
+Let q be the allowed failure rate, m the longest outage, and s the failures among the m requests from an outage's start.
+After n requests, the bets b with weights w give W = Σ w · exp(b · n · q / m) · Π (1 - b · s / m).
+
+To see why the test is valid, take one step: a served request, or the m requests of an outage. Let p be the probability
+that an outage begins, a = b · q / m, y = (m - 1) · a, and x the mean of b · s / m. A term's expected growth is
+exp(a) · (1 - p + p · exp(y) · (1 - x)). Under the null hypothesis p · x >= a + p · y. Since exp(y) · (1 - y) <= 1, the
+growth is at most exp(a) · (1 - a) <= 1. By Ville's inequality, W ever reaches 1 / alpha with probability at most alpha.
 """
 
 from bisect import bisect_left

@@ -165,7 +165,8 @@ def estimate_rate(succeeded: Flags, outage: int = 1) -> Estimate:
     """Estimate the success rate of requests given in time order.
 
     The bounds are exact and one-sided (Clopper-Pearson), each with an error rate of at most ALPHA. If failures cluster,
-    the sample is reduced by the design effect. Below an effective size of LEAST_WORTH the interval is [0, 1].
+    the sample is reduced by the design effect. Below an effective size of MIN_EFFECTIVE_SIZE the interval is
+    [0, 1].
 
     With `outage` > 1, the sample is counted in outages of that many requests, unless the data contradict the
     declaration with a longer outage or stronger clustering. A sample without any success does not count as a longer
