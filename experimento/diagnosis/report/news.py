@@ -14,6 +14,7 @@ from experimento.diagnosis.report.risk_text import label_texts, quote
 from experimento.output.document import Marked, Text, Tone
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, name_effect
+from experimento.proof.model.row import CrashRow, ErrorOutcome
 from experimento.proof.model.severity import Occasion, Severity
 
 _OMISSIONS = (*NO_WEB_ERRORS, "no_web", "silent_web", "no_effects", "ignored_tasks")
@@ -80,6 +81,7 @@ class _Search:
     def __init__(self, report: DiagnosisReport, other: DiagnosisReport, *, needs_task: bool) -> None:
         """With `needs_task`, the report rules out nothing about a task that its proof did not examine."""
         self._report = report
+        self._other = other
         self._examined_tasks = report.list_examined_tasks(other) if needs_task else None
         self._harms = [*list_harms(report), *list_accepted_harms(report)]
         ignored = [[fact for fact in side.unexamined if fact.code == "ignored_effects"] for side in (report, other)]
@@ -136,8 +138,12 @@ class _Search:
         point = harm.trigger
         if not (harm.row and self.ignores_no_more and self._has_examined([point.task, harm.task])):
             return False
+        may_be_omitted = lowest is Severity.LOW and report.omitted_trials and harm.rating.occasion not in _ALWAYS_TRIED
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
-            return not any(row.is_undecided or row.is_unexamined for row in rows)
+            tried_sites = {row.point.effect.site for row in rows if row.point.effect}
+            lacks_site = may_be_omitted and not tried_sites.issuperset(self._list_current_sites(harm))
+            is_open = any(row.is_undecided or row.is_unexamined or _only_notes(row, harm) for row in rows)
+            return not (lacks_site or is_open)
         has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
         if harm.is_overlap:  # a fix moves the holds
             return self._has_overlapped(point)
@@ -145,15 +151,40 @@ class _Search:
         is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
         if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
             return False
-        if lowest is Severity.HIGH or not report.omitted_trials or harm.rating.occasion in _ALWAYS_TRIED:
+        if not may_be_omitted:
             return True
         return not own or (point.effect is not None and (point.effect.kind, point.effect.target) not in own)
+
+    def _list_current_sites(self, harm: Harm) -> list[str]:
+        """Return the sites at which this report must have tried a harm's fault.
+
+        A task writes `jobs` twice, and the harm was at the second write. It is still the second if an edit moved its
+        line. If the edit added or removed such writes, a rare fault must be tried at all of them.
+        """
+        point = harm.trigger
+        sites = _list_similar_sites(self._report, point)
+        other_sites = _list_similar_sites(self._other, point)
+        if point.effect and point.effect.site in other_sites and len(sites) == len(other_sites):
+            return [sites[other_sites.index(point.effect.site)]]
+        return sites if harm.severity is Severity.LOW else []
 
     def _has_overlapped(self, point: CrashPoint) -> bool:
         rows = [
             row for row in self._report.overlap_rows if (row.point.task, row.point.rival) == (point.task, point.rival)
         ]
         return bool(rows) and not any(row.is_undecided for row in rows)
+
+
+def _list_similar_sites(report: DiagnosisReport, point: CrashPoint) -> list[str]:
+    """Return in order the sites at which a fault's task has an effect of the same kind and target."""
+    sought = point.effect and (point.task, point.effect.kind, point.effect.target)
+    return [effect.site for effect in report.request_effects if (effect.task, effect.kind, effect.target) == sought]
+
+
+def _only_notes(row: CrashRow, harm: Harm) -> bool:
+    """Return whether one error still loses the work, and only `[app] lost_work` has made that a note."""
+    has_failed_visibly = row.error is not None and row.error.outcome is ErrorOutcome.FAILED
+    return harm.kind is HarmKind.UNRETRIED and has_failed_visibly and row.lacks_work
 
 
 def _identify_fault(point: CrashPoint) -> Hashable:

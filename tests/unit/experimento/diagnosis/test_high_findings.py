@@ -658,6 +658,27 @@ def test_a_view_that_is_no_longer_examined_is_not_called_fixed():
     assert "Fixed" not in render_in_english(judge_errors([RECOVERED], unexamined=(Fact("no_web_errors"),)), before)
 
 
+@pytest.mark.parametrize(
+    ("effects", "tried_positions", "is_fixed"),
+    [
+        ([SQL, SQL], [0], False),  # the other write to the same table
+        ([SQL, SQL], [1], True),
+        ([PUBLISH, SQL, SQL], [1], False),  # an edit moved the other write to the harm's line
+        ([PUBLISH, SQL, SQL], [2], True),
+        ([SQL, SQL, SQL], [0, 1], False),  # it may be any of them now
+        ([SQL, SQL, SQL], [0, 1, 2], True),
+    ],
+)
+def test_a_rare_fault_is_fixed_only_if_it_was_tried_at_its_own_write(effects, tried_positions, is_fixed):
+    old_body = write_body("work", SQL, SQL)
+    half_done = rate(fail(1, ErrorOutcome.HALF_DONE, body=old_body, missing=old_body[1:]), ("brief_crash", "loss"))
+    before = replace(judge_errors([half_done]), request_effects=tuple(old_body))
+    body = write_body("work", *effects)
+    rows = [fail(position, ErrorOutcome.RECOVERED, body=body) for position in tried_positions]
+    after = replace(judge_errors(rows, is_high_only=True, omitted_trials=1), request_effects=tuple(body))
+    assert ("Fixed" in render_in_english(after, before)) is is_fixed
+
+
 def test_an_effect_that_has_vanished_is_named_instead_of_being_called_fixed():
     idle = replace(judge_errors([RECOVERED]), request_effects=tuple(BODY[:2]))
     text = render_in_english(idle, judge_errors([SWALLOWED]))

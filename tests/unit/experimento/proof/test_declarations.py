@@ -164,6 +164,16 @@ def test_a_doubt_that_is_now_demonstrated_is_not_fixed(tmp_path):
     assert "Corregido" not in render_text(lost.replay(), undecided.replay())
 
 
+def test_lost_work_that_the_file_makes_a_note_is_not_fixed(tmp_path):
+    recording = load_recording("races/lost-idle_errback", tmp_path)
+    as_harm = recording.replay()
+    file = tmp_path / "experiment.toml"
+    file.write_text(file.read_text().replace('lost_work = "high"', 'lost_work = "note"'))
+    as_note = recording.replay()
+    assert len(rank_findings(as_note)) < len(rank_findings(as_harm))
+    assert "Corregido" not in render_text(as_note, as_harm)
+
+
 def test_the_doubts_of_two_tasks_are_two_findings(tmp_path):
     report = load_recording("races/lost-unseen_errback", tmp_path).replay()
     row = next(row for row in report.crashes if row.is_undecided)
