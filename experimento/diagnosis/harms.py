@@ -22,6 +22,7 @@ def list_harms(report: DiagnosisReport) -> Iterator[Harm]:
 
 
 def list_accepted_harms(report: DiagnosisReport) -> Iterator[Harm]:
+    """Yield the harms that an `[[accept]]` table covers."""
     for row in report.crashes:
         yield from list_row_harms(replace(row, diagnoses=row.accepted), report.request_effects)
 

@@ -30,6 +30,7 @@ def describe_stopped_api(url: str) -> str:
 
 
 def get_host_and_port(url: str) -> tuple[str, int]:
+    """Return a URL's address in comparable form: `http://localhost/` gives 127.0.0.1 and 80."""
     parts = urlsplit(url)
     host = "127.0.0.1" if parts.hostname == "localhost" else parts.hostname or ""
     return host, parts.port or (443 if parts.scheme == "https" else 80)
