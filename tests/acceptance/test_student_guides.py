@@ -38,7 +38,8 @@ def read_verdicts(page: Page) -> dict[str, str]:
 @pytest.mark.page("tutorial-student", sections=["A tour of the experiment"])
 def test_the_call_center_meets_its_requirement_and_its_files_add_up(page: Page) -> None:
     page.start("make run", "Todo listo|Ready after", instead="python -m experimento up").keep()
-    page.run("test_monitor.py").keep(ANSWER)
+    result = page.run("test_monitor.py").keep(ANSWER)
+    page.copy(result, "README").keep(("peticiones con éxito", "^El sistema"), "^(Veredicto|Verdict)")
     page.run("verify")
     page.run("experimento stop").keep()
 
