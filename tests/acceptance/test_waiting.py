@@ -52,23 +52,21 @@ def statuses(connections: list[socket.socket]) -> Counter[str]:
     return found
 
 
-def in_time(url: str) -> bool:
-    try:
-        return requests.get(url, timeout=1).status_code == 200
-    except requests.RequestException:
-        return False
-
-
-def test_with_500_that_wait_for_a_frozen_receptor_the_others_are_answered(suite: Suite) -> None:
+def test_with_500_that_wait_for_a_frozen_receptor_the_others_are_answered(launch_suite) -> None:
+    suite = launch_suite().wait_ready()
     others = [f"{suite.url}/health/live", f"{suite.url}/status"] * 5
     seats = 2 * MAX_WAITERS  # two processes
-    with frozen(suite.pid("callcenter")), asking(suite, "/status?wait=30") as connections:
+    with (
+        frozen(suite.pid("callcenter")),
+        frozen(suite.process.pid),  # the supervisor would restart the receptor, and so end the waits
+        asking(suite, "/status?wait=30") as connections,
+    ):
         wait_until(lambda: statuses(connections)["202"] >= ASKING - seats, timeout=20)  # at once: none after its wait
         with ThreadPoolExecutor(len(others)) as pool:
-            answered = list(pool.map(in_time, others))
-    # Most of them: a machine with much else to do is late for some; who holds the threads is late for all.
-    assert sum(answered[0::2]) >= 3
-    assert sum(answered[1::2]) >= 3
+            codes = list(pool.map(lambda url: requests.get(url, timeout=20).status_code, others))
+        still_waiting = ASKING - statuses(connections).total()
+    assert codes == [200] * len(others)
+    assert still_waiting >= MAX_WAITERS  # so the others did not need a wait to end
 
 
 @pytest.mark.parametrize(
