@@ -11,7 +11,9 @@ from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.judge.continuation import Continuation
+from experimento.proof.judge.excuses import list_excused
 from experimento.proof.judge.verdict import ERROR_POLICY, analyze
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.steps import CrashStep
@@ -259,6 +261,45 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
 )
 def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
     assert ERROR_POLICY.decide(inject_error(bench, code, error)).kind.error_outcome == outcome
+
+
+ON_ERROR = "try: post() | except OSError: {} | become('paid')"
+SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
+
+
+@pytest.mark.parametrize(
+    ("code", "outcome"),
+    [
+        # A value that only the handler stores, or that takes the place of the usual one.
+        (ON_ERROR.format("update('points = 5')"), "undecided"),
+        (ON_ERROR.format("return update('receipt = :text', text='N/A')"), "undecided"),
+        (ON_ERROR.format("store.set(f'rate:{get_id()}', 1.5)"), "undecided"),
+        (ON_ERROR.format("pathlib.Path(get_id()).write_text('placeholder')"), "undecided"),
+        (SAVE_RATE + "update('state = 1, points = :rate', rate=rate)", "undecided"),
+        (SAVE_RATE + "update('points = :rate, failed_at = CURRENT_TIMESTAMP', rate=rate)", "undecided"),  # as usual
+        (SAVE_RATE + "log(rate)", "undecided"),
+        ("try: post() | except OSError: return update('points = 5') | update('state = 1, points = 9')", "undecided"),
+        # A word or a name for the failure, another state, or an entry in a log of the handler's own.
+        (ON_ERROR.format("update('receipt = :text', text='charge failed')"), "recorded"),
+        (ON_ERROR.format("update('points = 5, failed_at = CURRENT_TIMESTAMP')"), "recorded"),
+        (ON_ERROR.format("return update('attempts = attempts + 1')"), "recorded"),
+        (ON_ERROR.format("return become('declined')"), "recorded"),
+        (ON_ERROR.format("log('declined')"), "recorded"),
+        (ON_ERROR.format("store.sadd('to_review', get_id())"), "recorded"),
+        (ON_ERROR.format("store.hset(get_id(), 'status', 'declined')"), "recorded"),
+        (SAVE_STATE + "become(state)", "recorded"),
+        (SAVE_STATE + "store.set(f'status:{get_id()}', state)", "recorded"),
+        # The error leaves the task, so the value hides nothing.
+        (ON_ERROR.format("update('points = 5'); raise"), "recorded"),
+    ],
+)
+def test_a_value_that_may_be_a_fallback_is_no_proof_of_a_record(bench, code, outcome):
+    analysis = inject_error(bench, code, "1 refused")
+    strict = replace(analysis, declared=Declarations(is_lost_work_high=True))
+    assert ERROR_POLICY.decide(strict).kind.error_outcome == outcome
+    # A file without `lost_work` keeps its result, and its report lists the guess.
+    assert ERROR_POLICY.decide(analysis).kind.error_outcome == "recorded"
+    assert any(effect.rule == "presumed_record" for effect in list_excused(analysis)) is (outcome == "undecided")
 
 
 @pytest.mark.parametrize(
