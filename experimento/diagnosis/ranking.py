@@ -243,4 +243,5 @@ def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
     worst_kind = min((list(HarmKind).index(harm.kind) for harm in finding.worst_harms), default=0)
     # The later a view dies, the less is missing, and the more stays behind half done.
     missing = len(finding.effects) if all(harm.trial is Trial.WEB_KILL for harm in finding.harms) else 0
-    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, rank_effects(finding.effects), missing
+    cost = rank_effects(finding.effects, finding.rating)
+    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, cost, missing

@@ -4,8 +4,9 @@ from collections.abc import Sequence
 
 from celery_accounting.effects.record import EffectKind
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import EffectDifference, is_payment
-from experimento.proof.model.severity import Rating, Severity
+from experimento.proof.model.names import Guess
+from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.severity import UNRATED, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 
@@ -18,9 +19,13 @@ def rank_rating(rating: Rating, *, is_shown: bool) -> tuple[int, ...]:
     return rating.severity is Severity.LOW, not is_shown, rating.occasion.position, rating.damage.position
 
 
-def rank_effects(effects: Sequence[EffectDifference]) -> int:
-    """Return a sort key by the costliest effect. A payment is the hardest to undo, and then what reached others."""
-    if any(is_payment(effect.kind, effect.target) for effect in effects):
+def rank_effects(effects: Sequence[EffectDifference], rating: Rating) -> int:
+    """Return a sort key by the costliest effect. What reached others is the hardest to undo.
+
+    A rating already puts a payment first. A diagnosis from before release 1.6 has none, so there its name decides.
+    """
+    calls = [effect.target for effect in effects if effect.kind is EffectKind.HTTP]
+    if rating == UNRATED and any(map(Guess.PAYMENT.fits, calls)):
         return -1
     positions = [_COSTLIEST_FIRST.index(effect.kind) for effect in effects if effect.kind in _COSTLIEST_FIRST]
     return min(positions, default=len(_COSTLIEST_FIRST))
@@ -33,7 +38,7 @@ def rank_harm(harm: Harm) -> tuple[int, ...]:
     is_narrow = bool(harm.racy_lock)  # an atomic lock would not end a race that needs only one hold
     clarity = (not is_plain_bug, is_narrow, harm.trial.spec.is_kill)  # an error is easier to reproduce than a kill
     complications = (not harm.effects, harm.trigger.lets_effect_happen, harm.trigger.is_permanent)
-    race_cost = rank_effects(harm.effects) if harm.is_overlap else 0
+    race_cost = rank_effects(harm.effects, harm.rating) if harm.is_overlap else 0
     # A spare file comes before the column that stores its name.
     repeats_file = harm.is_repeat and any(effect.kind is EffectKind.FILE for effect in harm.effects)
     return is_low, is_doubt, *clarity, *likelihood, *complications, race_cost, not repeats_file

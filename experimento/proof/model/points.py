@@ -8,7 +8,6 @@ from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import EVERY_TIME, Fault
 from comun.i18n.language import N_
 from experimento.causes.trials import Trial
-from experimento.proof.model.names import Guess
 from experimento.proof.model.steps import CrashStep
 
 
@@ -197,11 +196,6 @@ BASELINE = CrashPoint("", CrashStep.NONE, Trial.BASELINE)
 def name_effect(kind: str, target: str) -> str:
     """Return an effect as the experiment file lists it. A mail server's address differs between environments."""
     return str(kind) if kind == EffectKind.MAIL else f"{kind} {target}".strip()
-
-
-def is_payment(kind: EffectKind, target: str) -> bool:
-    """Return whether an effect is a call that is named like a payment."""
-    return kind is EffectKind.HTTP and Guess.PAYMENT.fits(target)
 
 
 def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:

@@ -16,9 +16,11 @@ from experimento.diagnosis.report import render
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
+from experimento.proof.judge.order import rank_effects
 from experimento.proof.judge.verdict import add_baseline_harms
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.severity import Damage, Occasion, Rating
 from experimento.proof.model.steps import CrashStep
 from experimento.system.reading import read_system
 from tests.support.trials import judge_differences
@@ -89,6 +91,13 @@ def test_harm_without_a_crash_comes_first_and_equal_ratings_go_by_kind_and_cost(
     diagnosis = judged([*repeats, *losses], risks=(OPEN,))
     assert rank_findings(diagnosis)[0].places == ["views.py:9", "views.py:8"]
     assert list_targets(diagnosis) == [[], [PUBLISH], [CHARGE], [PING], [MAIL], [SQL], [SUMMARY]]
+
+
+def test_a_name_does_not_reorder_harms_that_the_judge_has_rated():
+    """The file says that the charge is no payment, so both calls are plain repeats."""
+    rating = Rating(Occasion.BRIEF_CRASH, Damage.REPEAT)
+    ping, charge = crash_and_rerun(write_body("work", PING, CHARGE))[-1].effects
+    assert rank_effects([ping], rating) == rank_effects([charge], rating)
 
 
 def test_a_saved_order_without_its_task_comes_before_an_index_without_its_order():
