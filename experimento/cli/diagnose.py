@@ -295,7 +295,7 @@ def _has_errors_by_default(system: System, *, is_high_only: bool) -> bool:
 def _refuse_proof_options(ctx: click.Context, *, has_trials: bool) -> None:
     """Raise UsageError for an option that would do nothing without `--prove`."""
     if select_typed_options(ctx, ("tasks",)) and not has_trials:
-        raise click.UsageError(_("--task requiere --prove o --errors."))
+        raise click.UsageError(_("--task requiere --prove, --errors u --overlaps."))
     for name in select_typed_options(ctx, ("rate", "seconds")):
         raise click.UsageError(_("--{option} requiere --prove.", option="duration" if name == "seconds" else name))
 

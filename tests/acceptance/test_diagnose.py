@@ -130,7 +130,7 @@ def test_the_options_and_the_file_choose_between_crashes_and_errors(app, monkeyp
         assert ("Las caídas de los procesos" in output) is not with_crashes
     assert "3 riesgos" in run("errors = true", "")
     assert not requests
-    assert "--task requiere --prove o --errors" in run("errors = true", "--task work")
+    assert "--task requiere --prove, --errors u --overlaps" in run("errors = true", "--task work")
     assert "--rate requiere --prove" in run("", "--errors --rate 2/s")
 
 
