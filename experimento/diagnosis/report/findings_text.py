@@ -433,7 +433,7 @@ def _summarize_effects(finding: RankedFinding) -> list[str]:
     """Give a line to each of the worst targets of a task, and name the others without their source lines."""
     direct = [effect for effect in finding.effects if not _is_only_a_consequence(effect, finding.harms)]
     groups = _group_alike(direct or finding.effects)
-    worst = sorted(groups, key=rank_effects)[:_MAX_EFFECTS]
+    worst = sorted(groups, key=lambda group: rank_effects(group, finding.rating))[:_MAX_EFFECTS]
     lines = [_format_alike(group) for group in groups if group in worst]
     others = [effect for effect in finding.effects if not any(effect in group for group in worst)]
     if names := dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in others):

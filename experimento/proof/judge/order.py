@@ -6,7 +6,7 @@ from celery_accounting.effects.record import EffectKind
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import EffectDifference
-from experimento.proof.model.severity import UNRATED, Rating, Severity
+from experimento.proof.model.severity import UNRATED, Damage, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
 
@@ -20,12 +20,13 @@ def rank_rating(rating: Rating, *, is_shown: bool) -> tuple[int, ...]:
 
 
 def rank_effects(effects: Sequence[EffectDifference], rating: Rating) -> int:
-    """Return a sort key by the costliest effect. What reached others is the hardest to undo.
+    """Return a sort key by the costliest effect. A payment is the hardest to undo, and then what reached others.
 
-    A rating already puts a payment first. A diagnosis from before release 1.6 has none, so there its name decides.
+    The rating says whether there is a payment, and the name says which call. Releases before 1.6 stored no rating.
     """
+    may_have_payment = rating == UNRATED or rating.damage is Damage.PAYMENT
     calls = [effect.target for effect in effects if effect.kind is EffectKind.HTTP]
-    if rating == UNRATED and any(map(Guess.PAYMENT.fits, calls)):
+    if may_have_payment and any(map(Guess.PAYMENT.fits, calls)):
         return -1
     positions = [_COSTLIEST_FIRST.index(effect.kind) for effect in effects if effect.kind in _COSTLIEST_FIRST]
     return min(positions, default=len(_COSTLIEST_FIRST))
