@@ -31,12 +31,12 @@ class RedisState:
     """A running Redis. Its URL and settings may hold passwords."""
 
     url: str
-    settings: Mapping[str, str]
+    settings: Mapping[str, str]  # empty if it does not allow CONFIG
     info: Mapping[str, Any]  # the reply to INFO
 
 
 def read_redis_state(instance: Instance) -> RedisState | None:
-    """Return the state of a Redis broker; None for any other instance, or if Redis does not allow CONFIG."""
+    """Return the state of a Redis broker; None for any other instance, or if Redis does not answer INFO."""
     system = instance.system
     with suppress(SuiteError, redis.RedisError):
         if not (instance.process.name == BROKER and system.tables.app and system.broker.is_redis):
@@ -47,8 +47,11 @@ def read_redis_state(instance: Instance) -> RedisState | None:
         info = redis_settings.read_info(url)
         if not instance.may_include(info["process_id"]):  # another node of a Sentinel group answered
             return None
-        if settings := redis_settings.read_settings(url):
-            return RedisState(url, settings, info)
+        try:
+            settings = redis_settings.read_settings(url)
+        except (SuiteError, redis.RedisError):
+            settings = {}
+        return RedisState(url, settings, info)
     return None
 
 
@@ -59,10 +62,10 @@ def build_redis_start(instance: Instance, state: RedisState) -> str:
     """
     start = instance.process.start
     for command in split_commands(start):
-        if _REDIS.fullmatch(Path(command.program or "").name):
+        if state.settings and _REDIS.fullmatch(Path(command.program or "").name):
             options = _format_start_options(state.settings)
             return f"{start[: command.end]} {options}{start[command.end :]}"  # an option's last value counts
-    if state.settings.get("appendonly") != "yes" or _starts_append_only(instance, state.info):
+    if not state.info.get("aof_enabled") or _starts_append_only(instance, state.info):
         return start
     raise SuiteError(
         _(

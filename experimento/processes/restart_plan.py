@@ -101,7 +101,8 @@ def plan_restart(
     if original is not None and not instance.is_managed:
         command = _keep_variables(command, original)
     warning = " ".join(filter(None, warnings))
-    return Restart(instance, command, environment, warning, redis_state, borrowed)
+    restorable_state = redis_state if redis_state and redis_state.settings else None
+    return Restart(instance, command, environment, warning, restorable_state, borrowed)
 
 
 def preview_restarts(system: System, names: Iterable[str]) -> Iterator[Restart]:

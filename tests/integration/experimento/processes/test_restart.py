@@ -103,9 +103,12 @@ def test_redis_comes_back_with_what_config_set_changed_and_with_its_data(app, cr
     assert (client.config_get("*"), client.lrange("queue", 0, -1)) == (before, ["message"])
 
 
-@pytest.mark.parametrize("crash", [crash_by_fault, crash_by_proof])
-def test_a_redis_behind_a_script_is_killed_only_if_that_gives_it_its_append_only_file(app, crash):
-    app.start_redis("--appendonly", "yes")
+@pytest.mark.parametrize(
+    ("crash", "options"),
+    [(crash_by_fault, ()), (crash_by_proof, ()), (crash_by_proof, ("--rename-command", "CONFIG", ""))],
+)
+def test_a_redis_behind_a_script_is_killed_only_if_that_gives_it_its_append_only_file(app, crash, options):
+    app.start_redis("--appendonly", "yes", *options)
     system, client = describe(app, "broker", "exec sh redis.sh"), redis.Redis.from_url(app.redis)
     client.rpush("queue", "message")
     server = psutil.Process(client.info()["process_id"])
