@@ -21,7 +21,7 @@ from experimento.faults.runner import FaultRun, run_fault
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
-from experimento.processes.find import is_table_running, require_instance
+from experimento.processes.find import check_single_broker, is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.inject.crasher import LoadSetup, WorkerTable
 from experimento.proof.inject.kinds import load_crasher
@@ -86,9 +86,15 @@ class LoadRunner:
     def __init__(self, system: System, settings: Settings, history_folder: Path, folder: Path) -> None:
         variables = FaultScope(settings, system.file.resolve()).environment
         self._sandbox = Sandbox(history_folder, settings, variables=variables)
+        self._system = system
         self._folder = folder
 
     def run(self, step: ProofStep, load: FaultLoad) -> Proof:
+        if step.trial is Trial.BROKER_KILL:
+            try:
+                check_single_broker(self._system)
+            except SuiteError as exc:
+                return Proof(step.trial, step.fault.name, error=str(exc))
         fault_run = run_fault(step.fault, load, self._sandbox, self._folder / step.fault.name)
         return summarize_proof(step.trial, fault_run, self._folder)
 

@@ -8,7 +8,7 @@ from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.catalogue import Diagnosis
 from experimento.journal.tasks import Stage
-from experimento.processes.find import find_instances
+from experimento.processes.find import check_single_broker, find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.restarter import RedisChanged
 from experimento.processes.waiting import wait_until
@@ -67,8 +67,7 @@ class BrokerKiller(WorkerCrasher):
         brokers = find_instances(self._system, BROKER)
         if not brokers:
             raise Missed(_("«{name}» no está en marcha.", name=BROKER))
-        if len(brokers) > 1:  # the others may belong to someone else
-            raise Missed(_("varios procesos coinciden con el [[process]] del broker"))
+        check_single_broker(self._system)
         if not wait_until(lambda: self._is_queued(task), CONFIRMATION):
             raise Missed(_("otro trabajador tomó el mensaje antes de la caída del broker"))
         if self._system.broker.is_rabbitmq:

@@ -6,17 +6,22 @@ import shlex
 import signal
 import subprocess
 import sys
+import uuid
 from contextlib import ExitStack
 
 import psutil
 import pytest
 import redis
 
+from comun.config.settings import Settings
 from comun.errors import SuiteError
+from experimento.causes.trials import Trial
 from experimento.faults.actions import end, inject
+from experimento.faults.target import list_faults
 from experimento.processes.find import find_instances
 from experimento.processes.restarter import Restarter
 from experimento.processes.start_output import StartOutput
+from experimento.proof.under_load import LoadRunner, ProofStep, make_load
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
@@ -120,6 +125,21 @@ def test_a_redis_behind_a_script_is_killed_only_if_that_gives_it_its_append_only
     crash(system)
     client = redis.Redis.from_url(app.redis)
     assert (client.info()["process_id"] != server.pid, client.llen("queue")) == (True, 1)
+
+
+def test_a_proof_under_load_kills_no_broker_if_several_match(app):
+    marker = f"broker{uuid.uuid4().hex}"
+    describe(app, "broker", "true")
+    file = app.folder / "experiment.toml"
+    file.write_text(file.read_text().replace("pid_file = 'broker.pid'", f"command = '{marker}'"))
+    system = read_system(file, lambda _name: None)
+    step = ProofStep(Trial.BROKER_KILL, list_faults(system)["broker-kill"])
+    with ExitStack() as stack:
+        command = [sys.executable, "-c", "import sys; sys.stdin.read()", marker]
+        servers = [stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE)) for _server in range(2)]
+        proof = LoadRunner(system, Settings(), app.folder, app.folder).run(step, make_load(1, 1, 1))
+        assert "varios procesos coinciden" in proof.error
+        assert [server.poll() for server in servers] == [None, None]
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
