@@ -142,11 +142,11 @@ class _Search:
         if rows := [row for row in report.crashes if _identify_fault(row.point) == _identify_fault(point)]:
             tried_sites = {row.point.effect.site for row in rows if row.point.effect}
             lacks_site = may_be_omitted and not tried_sites.issuperset(self._list_current_sites(harm))
-            is_open = any(row.is_undecided or row.is_unexamined or _only_notes(row, harm) for row in rows)
+            is_open = any(_leaves_in_doubt(row, harm) or row.is_unexamined or _only_notes(row, harm) for row in rows)
             return not (lacks_site or is_open)
         has_kind = bool(report.error_rows) if harm.is_error else report.with_crashes
         if harm.is_overlap:  # a fix moves the holds
-            return self._has_overlapped(point)
+            return self._has_overlapped(harm)
         own = {(effect.kind, effect.target) for effect in report.request_effects if effect.task == point.task}
         is_unexamined = any(fact.code in _OMISSIONS for fact in report.unexamined)
         if not has_kind or report.is_partial or (is_unexamined and (point.trial.hits_web or not own)):
@@ -168,17 +168,26 @@ class _Search:
             return [sites[other_sites.index(point.effect.site)]]
         return sites if harm.severity is Severity.LOW else []
 
-    def _has_overlapped(self, point: CrashPoint) -> bool:
+    def _has_overlapped(self, harm: Harm) -> bool:
+        point = harm.trigger
         rows = [
             row for row in self._report.overlap_rows if (row.point.task, row.point.rival) == (point.task, point.rival)
         ]
-        return bool(rows) and not any(row.is_undecided for row in rows)
+        return bool(rows) and not any(_leaves_in_doubt(row, harm) for row in rows)
 
 
 def _list_similar_sites(report: DiagnosisReport, point: CrashPoint) -> list[str]:
     """Return in order the sites at which a fault's task has an effect of the same kind and target."""
     sought = point.effect and (point.task, point.effect.kind, point.effect.target)
     return [effect.site for effect in report.request_effects if (effect.task, effect.kind, effect.target) == sought]
+
+
+def _leaves_in_doubt(row: CrashRow, harm: Harm) -> bool:
+    """Return whether a row is undecided. Accepting a doubt about the harm's own effect does not decide it."""
+    if not row.are_doubts_accepted:
+        return row.is_undecided
+    doubted = {name_effect(effect.kind, effect.target) for effect in row.effects}
+    return any(name_effect(effect.kind, effect.target) in doubted for effect in harm.effects)
 
 
 def _only_notes(row: CrashRow, harm: Harm) -> bool:

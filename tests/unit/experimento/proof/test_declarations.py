@@ -164,6 +164,15 @@ def test_a_doubt_that_is_now_demonstrated_is_not_fixed(tmp_path):
     assert "Corregido" not in render_text(lost.replay(), undecided.replay())
 
 
+def test_a_harm_that_is_now_an_accepted_doubt_is_not_fixed(tmp_path):
+    undecided, lost = (load_recording(f"races/lost-{name}_errback", tmp_path / name) for name in ("unseen", "idle"))
+    report = undecided.replay()
+    tables = tuple(replace(offer, reason="known") for finding in rank_findings(report) for offer in finding.offers)
+    accepted = apply_acceptances(replace(report, acceptances=tables))
+    assert not rank_findings(accepted)
+    assert "Corregido" not in render_text(accepted, lost.replay())
+
+
 def test_lost_work_that_the_file_makes_a_note_is_not_fixed(tmp_path):
     recording = load_recording("races/lost-idle_errback", tmp_path)
     as_harm = recording.replay()
