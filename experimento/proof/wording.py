@@ -47,6 +47,7 @@ _EFFECTS = {
     EffectKind.CONNECTION: N_("conexión con {target}"),
     EffectKind.PROCESS: N_("proceso hijo {target}"),
 }
+_SEEN_DOUBTS = (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.KEPT_KEY, Doubt.OVERLAP, Doubt.SPLIT_TOTAL, Doubt.FALLBACK)
 _DOUBTFUL_DEVIATIONS = {
     Deviation.UNSEEN: N_("no se ve: {effect}"),
     Deviation.UNEXPECTED: N_("solo tras la caída: {effect}"),
@@ -320,8 +321,7 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
         effect = f"{effect} ({reason})"
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
-        was_seen = difference.doubt in (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.KEPT_KEY, Doubt.OVERLAP, Doubt.SPLIT_TOTAL)
-        return effect if was_seen else _(doubtful[difference.deviation], effect=effect)
+        return effect if difference.doubt in _SEEN_DOUBTS else _(doubtful[difference.deviation], effect=effect)
     if not difference.count:
         return _("falta {effect}", effect=effect)
     if not difference.expected:

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.judge.continuation import Continuation
+from experimento.proof.judge.fallbacks import list_unanswered_reads
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.totals import is_split_total
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
@@ -32,6 +33,8 @@ def add_doubts(analysis: Analysis) -> Analysis:
         differences += _list_prevented_repeats(analysis)
     if analysis.evidence.kept_keys and not differences:
         differences += _list_unrepeated_work(analysis)
+    if not differences:
+        differences += list_unanswered_reads(analysis)
     return replace(analysis, differences=differences)
 
 

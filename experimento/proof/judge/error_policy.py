@@ -12,7 +12,8 @@ from experimento.causes.crashed import OTHER_CONTENT
 from experimento.causes.model import Fact
 from experimento.proof.compare.claims import Claims, is_deletion, is_stored
 from experimento.proof.judge.continuation import Continuation
-from experimento.proof.judge.excuses import PresumedRecord, has_left_work
+from experimento.proof.judge.excuses import has_left_work
+from experimento.proof.judge.fallbacks import has_doubtful_record
 from experimento.proof.judge.handling import may_undo
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.repeats import explain_avoidable_repeat
@@ -131,13 +132,9 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
         return HarmKind.SKIPPED
     if handling.records:
         outcome = _judge_recorded_failure(analysis)
-        return HarmKind.UNDECIDED if outcome is HarmKind.RECORDED and _lacks_certain_record(analysis) else outcome
+        return HarmKind.UNDECIDED if outcome is HarmKind.RECORDED and has_doubtful_record(analysis) else outcome
     # A handler's call may be an alert, or another way to do the work.
     return HarmKind.UNDECIDED if handling.calls else HarmKind.SWALLOWED
-
-
-def _lacks_certain_record(analysis: Analysis) -> bool:
-    return analysis.declared.is_lost_work_high and PresumedRecord.applies(analysis)
 
 
 def _judge_recorded_failure(analysis: Analysis) -> HarmKind:
@@ -262,7 +259,7 @@ def _explain_doubt(analysis: Analysis) -> str:
         return _("el reintento adelantado encontró una clave de Redis que habría caducado durante su espera real")
     if doubt := next((effect.doubt for effect in analysis.differences if effect.doubt), None):
         return _(DOUBTS[doubt])
-    if _lacks_certain_record(analysis):
+    if has_doubtful_record(analysis):
         record = analysis.handling.records[0]
         return _("no se sabe si {where} registra el fallo o guarda un valor de respaldo", where=record.where)
     if calls := analysis.handling.calls:

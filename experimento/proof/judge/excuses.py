@@ -12,8 +12,9 @@ from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
 from comun.i18n.language import N_
 from experimento.proof.compare.changes import are_equal
-from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes, name_key
+from experimento.proof.compare.claims import Write, list_column_writes, name_key
 from experimento.proof.compare.content import mentions_new_failure
+from experimento.proof.judge.fallbacks import has_certain_record, has_doubtful_record
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.names import Guess
@@ -123,58 +124,18 @@ class RecordedFailure(Excuse):
         return bool(rows) and rows <= failed_rows
 
     def explains(self, effect: Effect, analysis: Analysis) -> bool:
-        return effect in analysis.handling.records and not PresumedRecord.applies(analysis)
+        return effect in analysis.handling.records and has_certain_record(analysis)
 
 
 class PresumedRecord(Excuse):
-    """A task swallows an error and stores `rate = 1.0`. That may record the failure, or be a fallback that hides it.
-
-    It counts as a record, unless `[app] lost_work = "high"` asks for proof of one. The result is then undecided.
-    """
+    """A task catches an error and stores `status = 'bounced'`. Nothing in that says "failed", so it is only a guess."""
 
     code = "presumed_record"
     title = N_("un valor que se tomó por el registro de un fallo, y puede ser un valor de respaldo")
     is_guess = True
-    _OUTCOME_GUESSES = (Guess.FAILURE, Guess.STATE, Guess.ATTEMPT, Guess.RETRY_TIME)
 
     def explains(self, effect: Effect, analysis: Analysis) -> bool:
-        is_presumed = self.applies(analysis) and not analysis.declared.is_lost_work_high
-        return is_presumed and effect in analysis.handling.records
-
-    @classmethod
-    def applies(cls, analysis: Analysis) -> bool:
-        """Return whether the code reported success without some work, and each of its records may be a fallback."""
-        if analysis.evidence.failure or not analysis.missing:
-            return False
-        records = analysis.handling.records
-        return bool(records) and all(cls._may_be_fallback(record, analysis) for record in records)
-
-    @classmethod
-    def _may_be_fallback(cls, record: Effect, analysis: Analysis) -> bool:
-        """A message is no fallback, nor is an entry in a log that only handlers write, or `status = 'bounced'`."""
-        usual = [effect for effect in analysis.usual_effects if effect.target == record.target]
-        if not is_stored(record) or mentions_new_failure(record, usual):
-            return False
-        if not usual and _adds_entries(record):
-            return False
-        names = cls._list_names(record, analysis)
-        return not any(guess.fits(name) for name in names for guess in cls._OUTCOME_GUESSES)
-
-    @staticmethod
-    def _list_names(record: Effect, analysis: Analysis) -> list[str]:
-        """Return the key, the file or the columns that get an unusual value, unless the file declares them work."""
-        if record.kind is not EffectKind.SQL:
-            return [] if _is_declared_work(record, analysis) else [record.target, record.hash_field]
-        if record.changes is None:
-            return list(record.values)
-        usual_writes = Claims(analysis.usual_effects).standing
-        columns = []
-        for write in list_column_writes(record):
-            is_usual = any(usual.name == write.name and _are_alike(usual, write) for usual in usual_writes)
-            is_work = analysis.declared.is_work_column(write.table, write.column)
-            if not (is_usual or is_work or NULL in write.value):
-                columns.append(write.column)
-        return columns
+        return effect in analysis.handling.records and not has_doubtful_record(analysis)
 
 
 class ErrorHandler(Excuse):
@@ -509,19 +470,6 @@ def _only_updates_rows(effect: Effect) -> bool:
     if effect.changes is None or effect.unread or effect.action is Action.UNSURE:
         return False
     return all(row.before and row.after is not None for row in effect.changes)
-
-
-def _are_alike(write: Write, other: Write) -> bool:
-    """Return whether two writes store the same value, or both store a time."""
-    are_times = len(write.value) != 1 and len(other.value) != 1
-    return are_times or are_equal(write.value, other.value)
-
-
-def _adds_entries(effect: Effect) -> bool:
-    """Return whether an effect inserts a row, or adds to a list, a set or a file."""
-    if effect.changes:
-        return any(row.before is None for row in effect.changes)
-    return effect.action is Action.ADD or effect.target.startswith(("SADD ", "ZADD "))
 
 
 def _adds_one_entry(effect: Effect, table: str) -> bool:

@@ -43,6 +43,7 @@ class Doubt(StrEnum):
     LEASE = "lease"  # a time in a row may have turned away a run that the proof did not let wait
     REDONE = "redone"  # a sweeper ran a failed task again, which may store other values on purpose
     SPLIT_TOTAL = "split_total"  # two runs added unusual amounts, whose digests cannot be added up
+    FALLBACK = "fallback"  # a task went on without the answer to a read, and may have used a default value
 
 
 DOUBTS = {
@@ -61,6 +62,7 @@ DOUBTS = {
     Doubt.LEASE: N_("una fila tiene una reserva que pudo caducar durante la espera omitida"),
     Doubt.REDONE: N_("otra ejecución rehízo el trabajo con otros valores"),
     Doubt.SPLIT_TOTAL: N_("cada ejecución sumó otra cantidad que la normal, y no se sabe si juntas dan el total"),
+    Doubt.FALLBACK: N_("la tarea siguió sin su respuesta, quizá con un valor de respaldo"),
 }
 
 

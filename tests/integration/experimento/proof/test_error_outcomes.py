@@ -12,7 +12,7 @@ from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import list_excused
-from experimento.proof.judge.verdict import ERROR_POLICY, analyze
+from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect
@@ -45,6 +45,9 @@ def log(text):
 
 def post(path="charges"):
     requests.post(f"{URL}/{path}", json={"order": get_id()}).raise_for_status()
+
+def get():
+    requests.get(f"{URL}/rates").raise_for_status()
 
 def mail(subject="Thanks"):
     with smtplib.SMTP(*SMTP) as server:
@@ -115,13 +118,21 @@ def run_order(bench, module, task):
     return Observation(operations, reads=reads, own_tasks={task: TASK}), answer.get("error", "")
 
 
-def inject_error(bench, code, error, occurrence=1, **options):
+def inject_error(bench, code, error, **options):
+    evidence, usual = record_error(bench, code, error, **options)
+    return analyze(evidence, ERROR_POLICY, usual)
+
+
+def record_error(bench, code, error, occurrence=1, **options):
     """Run some code, whose lines `|` separates. `error` is like `retried 2 refused`: the second effect is refused."""
     *modes, position, fault = error.split()
     body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
     module = bench.write(body + ("retry(work)" if modes else "work()"), SETUP)
     baselines = [Baseline(run_order(bench, module, uuid.uuid4().hex)[0], frozenset()) for _baseline in range(2)]
-    failed = baselines[0].recording.effects[int(position) - 1].effect
+    if position == "read":
+        (failed,) = baselines[0].observation.reads[0].effects
+    else:
+        failed = baselines[0].recording.effects[int(position) - 1].effect
     task = uuid.uuid4().hex
     bench.request_fault(task, failed.site, fault, occurrence=occurrence, **options)
     observation, failure = run_order(bench, module, task)
@@ -129,10 +140,10 @@ def inject_error(bench, code, error, occurrence=1, **options):
     log = bench.read_fault_log()
     assert log[0].kind == "injected"
     observation = replace(observation, failed_runs={operation.run for operation in observation.operations})
-    effect = NextEffect(failed.kind, failed.target, failed.where, failed.site)
+    effect = NextEffect(failed.kind, failed.target, failed.where, failed.site, is_read=failed.is_read)
     point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault), **options)
     evidence = Evidence(Crash(point, has_begun=True), observation=observation, fault_log=log, failure=failure)
-    return analyze(evidence, ERROR_POLICY, UsualRequest(baselines, frozenset([TASK])))
+    return evidence, UsualRequest(baselines, frozenset([TASK]))
 
 
 PAY = "post() | become('paid')"
@@ -263,12 +274,13 @@ def test_the_outcome_follows_what_the_code_left(bench, code, error, outcome):
     assert ERROR_POLICY.decide(inject_error(bench, code, error)).kind.error_outcome == outcome
 
 
+STRICT = Declarations(is_lost_work_high=True)
 ON_ERROR = "try: post() | except OSError: {} | become('paid')"
 SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
 
 
 @pytest.mark.parametrize(
-    ("code", "outcome"),
+    ("code", "record"),
     [
         # A value that only the handler stores, or that takes the place of the usual one.
         (ON_ERROR.format("update('points = 5')"), "undecided"),
@@ -279,27 +291,60 @@ SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
         (SAVE_RATE + "update('points = :rate, failed_at = CURRENT_TIMESTAMP', rate=rate)", "undecided"),  # as usual
         (SAVE_RATE + "log(rate)", "undecided"),
         ("try: post() | except OSError: return update('points = 5') | update('state = 1, points = 9')", "undecided"),
-        # A word or a name for the failure, another state, or an entry in a log of the handler's own.
-        (ON_ERROR.format("update('receipt = :text', text='charge failed')"), "recorded"),
-        (ON_ERROR.format("update('points = 5, failed_at = CURRENT_TIMESTAMP')"), "recorded"),
-        (ON_ERROR.format("return update('attempts = attempts + 1')"), "recorded"),
-        (ON_ERROR.format("return become('declined')"), "recorded"),
-        (ON_ERROR.format("log('declined')"), "recorded"),
-        (ON_ERROR.format("store.sadd('to_review', get_id())"), "recorded"),
-        (ON_ERROR.format("store.hset(get_id(), 'status', 'declined')"), "recorded"),
-        (SAVE_STATE + "become(state)", "recorded"),
-        (SAVE_STATE + "store.set(f'status:{get_id()}', state)", "recorded"),
-        # The error leaves the task, so the value hides nothing.
-        (ON_ERROR.format("update('points = 5'); raise"), "recorded"),
+        # A state or a count beside every value of a success.
+        ("try: mail() | except OSError: become('sent')", "undecided"),
+        (ON_ERROR.format("store.hset(get_id(), 'status', 'declined')"), "undecided"),
+        (ON_ERROR.format("update('attempts = attempts + 1')"), "undecided"),
+        ("n = 1 | with suppress(OSError): mail(); n = 0 | update('state = 1, attempts = :n', n=n)", "undecided"),
+        # A state or a count in place of a success.
+        (ON_ERROR.format("return update('attempts = attempts + 1')"), "presumed"),
+        (ON_ERROR.format("return become('declined')"), "presumed"),
+        (ON_ERROR.format("return store.hset(get_id(), 'status', 'declined')"), "presumed"),
+        (SAVE_STATE + "become(state)", "presumed"),
+        (SAVE_STATE + "store.set(f'status:{get_id()}', state)", "presumed"),
+        # A word or a name for the failure, an entry in a log of the handler's own, or an error that leaves the task.
+        (ON_ERROR.format("update('receipt = :text', text='charge failed')"), "certain"),
+        (ON_ERROR.format("update('points = 5, failed_at = CURRENT_TIMESTAMP')"), "certain"),
+        (ON_ERROR.format("log('declined')"), "certain"),
+        (ON_ERROR.format("store.sadd('to_review', get_id())"), "certain"),
+        (ON_ERROR.format("update('points = 5'); raise"), "certain"),
     ],
 )
-def test_a_value_that_may_be_a_fallback_is_no_proof_of_a_record(bench, code, outcome):
-    analysis = inject_error(bench, code, "1 refused")
-    strict = replace(analysis, declared=Declarations(is_lost_work_high=True))
-    assert ERROR_POLICY.decide(strict).kind.error_outcome == outcome
-    # A file without `lost_work` keeps its result, and its report lists the guess.
-    assert ERROR_POLICY.decide(analysis).kind.error_outcome == "recorded"
-    assert any(effect.rule == "presumed_record" for effect in list_excused(analysis)) is (outcome == "undecided")
+def test_a_value_that_may_be_a_fallback_is_no_proof_of_a_record(bench, code, record):
+    lenient = inject_error(bench, code, "1 refused")
+    strict = replace(lenient, declared=STRICT)
+    assert ERROR_POLICY.decide(strict).kind.error_outcome == ("undecided" if record == "undecided" else "recorded")
+    assert lists_guess(strict) is (record == "presumed")
+    # A file without `lost_work` keeps its result.
+    assert ERROR_POLICY.decide(lenient).kind.error_outcome == "recorded"
+    assert lists_guess(lenient) is (record != "certain")
+
+
+def lists_guess(analysis):
+    return any(effect.rule == "presumed_record" for effect in list_excused(analysis))
+
+
+LOOK_UP = "rate = 1.5 | with suppress(OSError): get(); rate = 2.5 | "
+
+
+@pytest.mark.parametrize(
+    ("code", "outcome"),
+    [
+        (LOOK_UP + "store.set(f'rate:{get_id()}', rate)", "undecided"),
+        (LOOK_UP + "pathlib.Path(get_id()).write_text(str(rate))", "undecided"),
+        (LOOK_UP + "update('points = :rate', rate=rate)", "undecided"),
+        (LOOK_UP + "become('cleared')", "undecided"),  # the fallback equals the usual answer
+        (LOOK_UP + "become('approved' if rate < 2 else 'held')", "undecided"),
+        (LOOK_UP + "become('failed' if rate < 2 else 'held')", "recorded"),
+        (LOOK_UP + "log('lookup failed') if rate < 2 else 0 | become('cleared')", "recovered"),
+        ("retry(get) | become('cleared')", "recovered"),
+        ("become('cleared') | with suppress(OSError): get()", "recovered"),  # nothing depends on the answer
+    ],
+)
+def test_work_that_goes_on_after_a_failed_read_is_undecided(bench, code, outcome):
+    evidence, usual = record_error(bench, code, "read refused")
+    row = judge_trial(evidence, replace(usual, declared=STRICT))
+    assert row.error.outcome == outcome
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,128 @@
+"""Tell a record of failure from a fallback, in code that catches an error and then reports success.
+
+The agent records no values, so `rate = 1.0` and `code = 503` look alike. Only `[app] lost_work = "high"` turns that
+doubt into an undecided result. Files of release 1.6 lack the key, and keep their exit code.
+"""
+
+from collections.abc import Iterator
+
+from celery_accounting.effects.digests import NULL
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.faults import FaultEventKind
+from experimento.proof.compare.changes import are_equal
+from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes
+from experimento.proof.compare.content import mentions_new_failure
+from experimento.proof.judge.model import Analysis
+from experimento.proof.model.names import Guess
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+
+_OUTCOME_GUESSES = (Guess.STATE, Guess.ATTEMPT, Guess.RETRY_TIME)
+
+
+def has_certain_record(analysis: Analysis) -> bool:
+    """Return whether a handler's effect cannot pass for the work's result. None can if the error was raised too."""
+    records = analysis.handling.records
+    return any(analysis.evidence.failure or _is_certain(record, analysis) for record in records)
+
+
+def has_doubtful_record(analysis: Analysis) -> bool:
+    """Return whether the handlers stored something, and the file does not let that count as a record of failure."""
+    if not (analysis.declared.is_lost_work_high and analysis.handling.records):
+        return False
+    return not (has_certain_record(analysis) or _has_other_outcome(analysis))
+
+
+def list_unanswered_reads(analysis: Analysis) -> Iterator[EffectDifference]:
+    """Yield the HTTP read that failed, if its task had further effects without its answer and recorded no failure.
+
+    `except RequestException: rate = 1.0` leaves every usual effect, so no comparison needs to show it.
+    """
+    point = analysis.point
+    evidence = analysis.evidence
+    read = point.effect
+    if not (analysis.declared.is_lost_work_high and point.fault and read and read.is_read) or point.trial.hits_web:
+        return
+    is_handled = evidence.failure or evidence.count_in_log(FaultEventKind.PASSED) or has_certain_record(analysis)
+    if not is_handled and _has_effect_after_error(analysis):
+        yield EffectDifference(
+            Deviation.UNSEEN,
+            point.task,
+            read.kind,
+            read.target,
+            read.where,
+            doubt=Doubt.FALLBACK,
+            own_line=read.own_line,
+        )
+
+
+def _has_effect_after_error(analysis: Analysis) -> bool:
+    evidence = analysis.evidence
+    failures = {(event.process, event.number) for event in evidence.fault_log if event.kind is FaultEventKind.INJECTED}
+    failed_runs = set()
+    for call in evidence.observation.calls if evidence.observation else ():
+        if (call.process, call.number) in failures:
+            failed_runs.add(call.run)
+        elif call.run in failed_runs and call.effects and not call.is_read:
+            return True
+    return False
+
+
+def _is_certain(record: Effect, analysis: Analysis) -> bool:
+    """Return whether a record is a message, names the failure, or is an entry in a log that only handlers write."""
+    usual = [effect for effect in analysis.usual_effects if effect.target == record.target]
+    if not is_stored(record) or mentions_new_failure(record, usual):
+        return True
+    if not usual and _adds_entries(record):
+        return True
+    return any(map(Guess.FAILURE.fits, _list_unusual_names(record, analysis)))
+
+
+def _has_other_outcome(analysis: Analysis) -> bool:
+    """Return whether a handler stored a state, an attempt or a retry's time in place of a write of success.
+
+    `attempts + 1` beside the usual `notified = true` is none. Nor is `status = 'approved'` after a failed lookup,
+    because a lookup's fallback is often a state.
+    """
+    if analysis.failed_effect.is_read or not _lacks_usual_value(analysis):
+        return False
+    names = [name for record in analysis.handling.records for name in _list_unusual_names(record, analysis)]
+    return any(guess.fits(name) for name in names for guess in _OUTCOME_GUESSES)
+
+
+def _lacks_usual_value(analysis: Analysis) -> bool:
+    """Return whether a usual write is missing, and no handler stored the same values."""
+    stored = analysis.claims.standing
+    for missing in analysis.missing:
+        absent = list(filter(is_stored, analysis.list_usual_effects_of(missing)))
+        if any(effect.changes is None for effect in absent):
+            return True
+        if not all(_is_among(write, stored) for write in list_column_writes(*absent)):
+            return True
+    return False
+
+
+def _list_unusual_names(record: Effect, analysis: Analysis) -> list[str]:
+    """Return the key, the file or the columns that get an unusual value, unless the file declares them work."""
+    declared = analysis.declared
+    if record.kind is not EffectKind.SQL:
+        is_work = declared.find_treatment(record.kind, record.target) == "work"
+        return [] if is_work else [record.target, record.hash_field]
+    if record.changes is None:
+        return list(record.values)
+    usual = Claims(analysis.usual_effects).standing
+    writes = [write for write in list_column_writes(record) if NULL not in write.value and not _is_among(write, usual)]
+    return [write.column for write in writes if not declared.is_work_column(write.table, write.column)]
+
+
+def _is_among(write: Write, others: list[Write]) -> bool:
+    """Return whether another write gives the same column the same value. Any two times count as the same."""
+    values = [other.value for other in others if other.name == write.name]
+    is_time = len(write.value) != 1
+    return any((is_time and len(value) != 1) or are_equal(write.value, value) for value in values)
+
+
+def _adds_entries(effect: Effect) -> bool:
+    """Return whether an effect inserts a row, or adds to a list, a set or a file."""
+    if effect.changes:
+        return any(row.before is None for row in effect.changes)
+    return effect.action is Action.ADD or effect.target.startswith(("SADD ", "ZADD "))
