@@ -43,7 +43,7 @@ def list_unanswered_reads(analysis: Analysis) -> Iterator[EffectDifference]:
     if not (analysis.declared.is_lost_work_high and point.fault and read and read.is_read) or point.trial.hits_web:
         return
     is_handled = evidence.failure or evidence.count_in_log(FaultEventKind.PASSED) or has_certain_record(analysis)
-    if not is_handled and _has_effect_after_error(analysis):
+    if not is_handled and _has_effect_without_answer(analysis):
         yield EffectDifference(
             Deviation.UNSEEN,
             point.task,
@@ -55,13 +55,16 @@ def list_unanswered_reads(analysis: Analysis) -> Iterator[EffectDifference]:
         )
 
 
-def _has_effect_after_error(analysis: Analysis) -> bool:
+def _has_effect_without_answer(analysis: Analysis) -> bool:
+    """Return whether a run had an effect after its read failed, and before another line read the same address."""
     evidence = analysis.evidence
     failures = {(event.process, event.number) for event in evidence.fault_log if event.kind is FaultEventKind.INJECTED}
     failed_runs = set()
     for call in evidence.observation.calls if evidence.observation else ():
         if (call.process, call.number) in failures:
             failed_runs.add(call.run)
+        elif any(effect.target == analysis.failed_effect.target for effect in call.effects):
+            failed_runs.discard(call.run)
         elif call.run in failed_runs and call.effects and not call.is_read:
             return True
     return False

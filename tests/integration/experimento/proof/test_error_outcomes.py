@@ -337,6 +337,7 @@ LOOK_UP = "rate = 1.5 | with suppress(OSError): get(); rate = 2.5 | "
         (LOOK_UP + "become('approved' if rate < 2 else 'held')", "undecided"),
         (LOOK_UP + "become('failed' if rate < 2 else 'held')", "recorded"),
         (LOOK_UP + "log('lookup failed') if rate < 2 else 0 | become('cleared')", "recovered"),
+        ("try: get() | except OSError: get() | become('cleared')", "recovered"),
         ("retry(get) | become('cleared')", "recovered"),
         ("become('cleared') | with suppress(OSError): get()", "recovered"),  # nothing depends on the answer
     ],
