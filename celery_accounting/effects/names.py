@@ -16,6 +16,14 @@ _LEASE_NAME = re.compile(r"(?i)(?<![a-z])(?:leas|lock|claim|until|expir|heartbea
 _KEY_NAME = re.compile(r"(?:.*_)?(?:id|pk|uid|uuid|key)")
 _FAILURE_WORD = re.compile(r"(?i)fail(?:ed|ure|\b)|error|exception|fall(?:[oó]|id[ao])")
 _STATE_NAME = re.compile(r"(?i)(?:state|status|code|estado)$")
+_SETBACK_WORD = re.compile(
+    r"""(?ix) (?<![a-z]) (?:
+        (?:un|not.?) (?:sent|deliver|paid|reach|avail|success) | bounce | declin | reject | refus | abort | cancel
+        | timed?.?out | retry | (?:re)?queued | pending | defer | (?:dead|review) (?![a-z])
+        | no.? (?:enviad|entregad|pagad) | rebot | rechaz | reintent | pendiente | revis(?:ar|i[oó]n)
+    )"""
+)
+_SUCCESS_NAME = re.compile(r"(?i)(?<![a-z])(?:ok|success|succeeded|sent|delivered|exito|enviad[oa]|entregad[oa])$")
 _FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 _IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
 _AWS_READ = re.compile(
@@ -140,6 +148,13 @@ def is_settings_module(name: str) -> bool:
 def list_failure_words(text: str) -> list[str]:
     """Return the words of a text that report a failure: `failed` in `delivery_failed`."""
     return _FAILURE_WORD.findall(text)
+
+
+def list_setback_words(name: str, value: str | int) -> list[str]:
+    """Return what may say that work is not done: `bounced`, `sent = False`, or any number as a state."""
+    if isinstance(value, str):
+        return _SETBACK_WORD.findall(value)
+    return [str(value)] if is_state_name(name) or (not value and _SUCCESS_NAME.search(name)) else []
 
 
 def find_payment_word(text: str) -> str:

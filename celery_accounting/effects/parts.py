@@ -13,10 +13,11 @@ from contextlib import suppress
 from itertools import islice
 
 from celery_accounting.effects.digests import Digests, shorten_to_word
-from celery_accounting.effects.names import is_state_name, list_failure_words
+from celery_accounting.effects.names import is_state_name, list_failure_words, list_setback_words
 from celery_accounting.effects.stamps import MAX_PARSED
 
 FAILURE = "failure"  # the name of the part that stands for all the places with a word such as `error`
+SETBACK = "setback"  # the same, for a weaker sign such as `bounced`
 BLANK = "blank"  # with a column's name, the part of an empty text or a zero
 
 _MAX_NODES = 128  # of a document, those nearest its top first
@@ -31,7 +32,7 @@ def describe_parts(digests: Digests, values: Mapping[str, object]) -> dict[str, 
     if not digests:
         return {}
     parts = {}
-    failures: set[str] = set()
+    signs: dict[str, set[str]] = {FAILURE: set(), SETBACK: set()}
     for path, leaf in _list_leaves(values):
         text = str(leaf)[:_MAX_TEXT]
         is_boolean = isinstance(leaf, bool) or (leaf in (0, 1) and path in values)  # SQLite stores a number
@@ -40,10 +41,10 @@ def describe_parts(digests: Digests, values: Mapping[str, object]) -> dict[str, 
             if is_flag or (word.replace("_", "").isalpha() and word.lower() not in _MISSING):
                 parts[shorten_to_word(digests.identify(path, position))] = shorten_to_word(digests.identify(word))
         if leaf:
-            failures.update(f"{path} {word}" for word in list_failure_words(f"{path} {text}"))
-    if failures:
-        parts[FAILURE] = digests.identify(failures)
-    return parts
+            signs[FAILURE].update(f"{path} {word}" for word in list_failure_words(f"{path} {text}"))
+        setbacks = list_setback_words(path, text if isinstance(leaf, str) else leaf)
+        signs[SETBACK].update(f"{path} {word}" for word in setbacks)
+    return parts | {name: digests.identify(words) for name, words in signs.items() if words}
 
 
 def _list_leaves(values: Mapping[str, object]) -> Iterator[tuple[str, str | int]]:

@@ -21,7 +21,9 @@ QUERY_PREFIX = "SELECT "  # precedes the table in the target of a query
 AFTER_UNLOCK = "AFTER COMMIT"  # the target of the statement after a commit that released row locks
 CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
 WORKER_LOST_RUN = "worker_lost"  # the run of those that it calls when a pool process dies; since version 3
-RUN_BOUNDARY = 0  # the number of the two records without effects that enclose a run and its signal receivers
+# The number of the two records that enclose a run and its signal receivers. The second repeats its writes to files,
+# now with their `parts`.
+RUN_BOUNDARY = 0
 OWN_VALUE = "own"  # the step of a column that is computed from its own value, whatever the difference
 QUERIED = "queried"  # the step of a column that is computed by a subquery
 CURRENT_VALUE = "current"  # in `Effect.counts_from`: the command adds one to whatever its key holds

@@ -6,9 +6,19 @@ import os
 import sys
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, NamedTuple
 
+from celery_accounting.effects.record import Effect
 from celery_accounting.faults import ClockEvent
+
+
+class WrittenFile(NamedTuple):
+    """Where to find the text of a write."""
+
+    effect: Effect
+    path: str  # empty if a later write has replaced the text
+    offset: int
+    is_append: bool
 
 
 class Run:
@@ -21,6 +31,7 @@ class Run:
         self.code = code  # the code object of the task's own function
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
+        self.written_files: list[WrittenFile] = []
         self.queried_stores: set[object] = set()  # see the module `queries`
         self.recorded_queries: set[tuple[str, str]] = set()  # the site and the target of each
         self.last_effect: object = None  # the first effect of its latest operation

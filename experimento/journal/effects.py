@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Operation, parse
+from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Effect, Operation, parse
 from comun import files
 from comun.inputs.text_reader import read_bounded, refuse_if_out_of_memory
 from experimento.journal.containers import find_record_files
@@ -73,6 +73,21 @@ class EffectTail:
         for path in find_record_files(self._folders, SUFFIX):
             with suppress(OSError):
                 yield path, path.stat().st_size
+
+
+def add_file_parts(operations: list[Operation], run_end: Operation) -> None:
+    """Complete a run's writes to files with the words that the agent read when the run ended."""
+    pending = list(run_end.effects)
+
+    def complete(effect: Effect) -> Effect:
+        described = next((write for write in pending if write._replace(parts={}) == effect), None)
+        if described:
+            pending.remove(described)
+        return described or effect
+
+    for position, operation in enumerate(operations if pending else ()):
+        if operation.run == run_end.run and operation.has_ended:
+            operations[position] = operation._replace(effects=list(map(complete, operation.effects)))
 
 
 def _may_change(operation: Operation) -> bool:

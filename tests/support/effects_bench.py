@@ -20,6 +20,7 @@ from celery import Celery
 
 from celery_accounting import faults, pause
 from celery_accounting.effects import record
+from experimento.journal.effects import add_file_parts
 from tests.support import accounted, forks
 from tests.support.servers import redis_server
 from tests.support.waiting import free_port, wait_until
@@ -176,9 +177,23 @@ class Bench:
         return [one for one in self.read() if one.has_ended and one.process.startswith(f"{process.pid}.")]
 
     def read(self):
+        return [operation for operation in self._read_records() if operation.number != record.RUN_BOUNDARY]
+
+    def read_ended_task(self, task):
+        """Return the operations of a task with one run, whose writes to files have their parts."""
+
+        def list_ends():
+            boundaries = [one for one in self._read_records() if one.number == record.RUN_BOUNDARY]
+            return [boundary for boundary in boundaries if boundary.task == task and boundary.has_ended]
+
+        wait_until(list_ends, 60, step=0.005)
+        operations = [operation for operation in self.read() if operation.task == task]
+        add_file_parts(operations, *list_ends())
+        return operations
+
+    def _read_records(self):
         paths = self.journal.glob(f"*{record.SUFFIX}")
-        records = [record.parse(line) for path in paths for line in path.read_bytes().split(b"\n")[:-1]]
-        return [operation for operation in records if operation.number != record.RUN_BOUNDARY]
+        return [record.parse(line) for path in paths for line in path.read_bytes().split(b"\n")[:-1]]
 
     def read_effects(self, task):
         return [effect for one in self.read() if one.task == task and one.has_ended for effect in one.effects]

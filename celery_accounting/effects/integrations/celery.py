@@ -25,6 +25,7 @@ from celery_accounting.effects.recorder import (
 )
 from celery_accounting.effects.runs import RUNS, Run, current_run
 from celery_accounting.effects.runtime import files
+from celery_accounting.effects.runtime.file_texts import describe_writes
 from celery_accounting.effects.sql.transactions import find_uncommitted
 from celery_accounting.faults import Fault
 
@@ -113,10 +114,11 @@ def _end_run(task: Any) -> None:
     if task.request.is_eager or not run:
         return
     _record_pending_effects(run)
+    written_files = guard(describe_writes, run, files.list_open_files()) if run.written_files else None
     clock.note_run_end(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
-    RECORDER.note_boundary(run, has_ended=True)
+    RECORDER.note_boundary(run, written_files or (), has_ended=True)
 
 
 def _record_pending_effects(run: Run) -> None:

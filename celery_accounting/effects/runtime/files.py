@@ -22,6 +22,7 @@ from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
 from celery_accounting.effects.runs import RUNS, Run, get_thread
+from celery_accounting.effects.runtime.file_texts import remember_write
 from celery_accounting.effects.targets import name_file
 from celery_accounting.faults import FAULT, Fault
 
@@ -87,13 +88,14 @@ def _on_open_for_writing(path: str, mode: str | None, flags: int) -> Intent | No
         return None
 
     caller = Caller(origin, RECORDER.read_digests())
-    effect = _make_effect(caller, path, _judge_open(path, flags), is_append=bool(flags & os.O_APPEND))
+    is_append = bool(flags & os.O_APPEND)
+    effect = _make_effect(caller, path, _judge_open(path, flags), is_append=is_append)
     if len(_opened) < _MAX_OPENED:
         _opened[path] = _Opening(effect, None if origin.is_background else _find_only_run(), get_thread())
     if origin.is_background:
         _watch_new_file(path, flags)
         return None
-    return _make_intent([effect], partial(_can_open, path, flags))
+    return _make_intent([(path, effect)], partial(_can_open, path, flags), is_append=is_append)
 
 
 def _find_only_run() -> Run | None:
@@ -200,6 +202,10 @@ def _update_held_files() -> None:
             _held[descriptor] = (info, opening_by_inode[info.st_dev, info.st_ino])
 
 
+def list_open_files() -> list[os.stat_result]:
+    return list(filter(None, map(_stat, _list_descriptors())))
+
+
 def _list_descriptors() -> list[int]:
     try:
         return [int(name) for name in os.listdir(_DESCRIPTORS)]
@@ -248,15 +254,22 @@ def _describe_changes(changes: list[tuple[str, Action]], will_succeed: Callable[
     caller = RECORDER.find_caller()
     if not caller:
         return None
-    effects = [_make_effect(caller, path, action) for path, action in changes]
-    return _make_intent(effects, will_succeed)
+    return _make_intent([(path, _make_effect(caller, path, action)) for path, action in changes], will_succeed)
 
 
-def _make_intent(effects: list[Effect], will_succeed: Callable[[], bool]) -> Intent:
-    """Return an intent whose effects count only if the coming call is predicted to succeed."""
+def _make_intent(
+    changes: list[tuple[str, Effect]], will_succeed: Callable[[], bool], *, is_append: bool = False
+) -> Intent:
+    """Return an intent whose effects on some paths count only if the coming call is predicted to succeed."""
+    effects = [effect for _path, effect in changes]
 
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
-        return effects if not error and will_succeed() else []
+        if error or not will_succeed():
+            return []
+        if run := _find_only_run():
+            for path, effect in changes:
+                remember_write(run, effect, path, is_append=is_append)
+        return effects
 
     return Intent(effects[0], conclude)
 

@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from celery_accounting.effects.digests import MAX_WORDS, NULL, select_certain
-from celery_accounting.effects.parts import FAILURE
+from celery_accounting.effects.parts import FAILURE, SETBACK
 from celery_accounting.effects.record import Effect
 
 _COMPARED_WORDS = MAX_WORDS * 3 // 4  # a few more words may push the last ones out of the record
@@ -74,16 +74,22 @@ def list_parts(effect: Effect) -> set[tuple[str, str]]:
 
 def mentions_new_failure(effect: Effect, usual: Iterable[Effect]) -> bool:
     """Return whether an effect has a word such as `failed` or `error` where the usual ones do not."""
-    new_parts = list_parts(effect).difference(*map(list_parts, usual))
-    return any(place == FAILURE for place, _word in new_parts)
+    return FAILURE in _list_new_places(effect, usual)
+
+
+def mentions_new_setback(effect: Effect, usual: Iterable[Effect]) -> bool:
+    """Return whether an effect has a word such as `bounced`, or a number as a state, where the usual ones do not."""
+    return SETBACK in _list_new_places(effect, usual)
 
 
 def has_other_parts(effect: Effect, usual: Sequence[Effect]) -> bool:
     """Return whether an effect mentions a failure, or has another word where the usual ones agree on one."""
-    usual_parts = list(map(list_parts, usual))
-    constant_places = {place for place, _word in set.intersection(*usual_parts)}
-    new_parts = list_parts(effect).difference(*usual_parts)
-    return any(place == FAILURE or place in constant_places for place, _word in new_parts)
+    constant_places = {place for place, _word in set.intersection(*map(list_parts, usual))}
+    return not _list_new_places(effect, usual).isdisjoint({FAILURE, *constant_places})
+
+
+def _list_new_places(effect: Effect, usual: Iterable[Effect]) -> set[str]:
+    return {place for place, _word in list_parts(effect).difference(*map(list_parts, usual))}
 
 
 def _flatten(requests: Sequence[Sequence[Effect]]) -> list[Effect]:

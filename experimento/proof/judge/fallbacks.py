@@ -11,12 +11,10 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.faults import FaultEventKind
 from experimento.proof.compare.changes import are_equal
 from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes
-from experimento.proof.compare.content import mentions_new_failure
+from experimento.proof.compare.content import mentions_new_failure, mentions_new_setback
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-
-_OUTCOME_GUESSES = (Guess.STATE, Guess.ATTEMPT, Guess.RETRY_TIME)
 
 
 def has_certain_record(analysis: Analysis) -> bool:
@@ -72,7 +70,7 @@ def _has_effect_without_answer(analysis: Analysis) -> bool:
 
 def _is_certain(record: Effect, analysis: Analysis) -> bool:
     """Return whether a record is a message, names the failure, or is an entry in a log that only handlers write."""
-    usual = [effect for effect in analysis.usual_effects if effect.target == record.target]
+    usual = _list_usual_writes(record, analysis)
     if not is_stored(record) or mentions_new_failure(record, usual):
         return True
     if not usual and _adds_entries(record):
@@ -81,15 +79,26 @@ def _is_certain(record: Effect, analysis: Analysis) -> bool:
 
 
 def _has_other_outcome(analysis: Analysis) -> bool:
-    """Return whether a handler stored a state, an attempt or a retry's time in place of a write of success.
+    """Return whether a handler stored a setback, an attempt or a retry's time in place of a write of success.
 
-    `attempts + 1` beside the usual `notified = true` is none. Nor is `status = 'approved'` after a failed lookup,
-    because a lookup's fallback is often a state.
+    `attempts + 1` beside the usual `notified = true` is none. Nor is any state after a failed lookup, because a
+    lookup's fallback is often a state.
     """
     if analysis.failed_effect.is_read or not _lacks_usual_value(analysis):
         return False
-    names = [name for record in analysis.handling.records for name in _list_unusual_names(record, analysis)]
-    return any(guess.fits(name) for name in names for guess in _OUTCOME_GUESSES)
+    return any(_says_unfinished(record, analysis) for record in analysis.handling.records)
+
+
+def _says_unfinished(record: Effect, analysis: Analysis) -> bool:
+    """`status = 'bounced'` does. `status = 'approved'` does not, even if the usual value is `held`."""
+    names = _list_unusual_names(record, analysis)
+    if names and mentions_new_setback(record, _list_usual_writes(record, analysis)):
+        return True
+    return any(Guess.ATTEMPT.fits(name) or Guess.RETRY_TIME.fits(name) for name in names)
+
+
+def _list_usual_writes(record: Effect, analysis: Analysis) -> list[Effect]:
+    return [effect for effect in analysis.usual_effects if effect.target == record.target]
 
 
 def _lacks_usual_value(analysis: Analysis) -> bool:

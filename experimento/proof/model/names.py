@@ -35,7 +35,6 @@ class Guess(Enum):
 
     # Other columns, tables and errors.
     FAILURE = r"fail|error|fall[aio]"
-    STATE = r"stat(?:e|us)(?![a-z]) | est(?:ado|atus) | outcome | success | exito"
     RETRY_TIME = r"schedul|retry_(?:at|on|time)|_after$|^next_|^due|programad|^proxim"
     LAST_WRITE = r"updat|modif|chang|touch|seen|last|actualiz|ultim"  # such as `updated_at`
     REFERENCE = r"_(?:id|uuid|pk)$|^id_"

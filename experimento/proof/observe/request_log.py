@@ -8,7 +8,7 @@ from celery_accounting.effects.record import RUN_BOUNDARY, WORKER_LOST_RUN, Oper
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.inputs.id_spelling import canonical
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
-from experimento.journal.effects import EffectTail
+from experimento.journal.effects import EffectTail, add_file_parts
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import Liveness, list_beat_processes
@@ -224,6 +224,7 @@ class RequestLog:
         for _folder, _host, operation in self._effects.read():
             if operation.number == RUN_BOUNDARY:
                 self._run_boundaries[operation.run] = operation
+                add_file_parts(self.operations, operation)
             elif operation.run == WORKER_LOST_RUN:
                 self._after_worker_lost.append(mask_ignored(operation, ignored))
             elif operation.task not in postponed:  # an earlier request's may fall due during this one

@@ -202,6 +202,24 @@ def test_a_change_to_a_file_is_recorded(bench, tmp_path, body, expected):
     assert effects or read_files() == {"kept": 1}
 
 
+@pytest.mark.parametrize(
+    ("body", "expected"),
+    [
+        ("for text in ('sent', 'failed', 'sent'): print(text, file=open('kept', 'a'))", [False, True, False]),
+        ("for text in ('failed', 'failed'): pathlib.Path('kept').write_text(text)", [False, True]),
+        ("pathlib.Path('new').write_text('failed'); os.replace('new', 'kept')", [False, True, False]),
+        ("pathlib.Path('kept').write_bytes(b'\\0failed')", [False]),
+        ("global held; held = open('kept', 'w'); print('failed', file=held, flush=True)", [False]),  # it may be locked
+    ],
+)
+def test_a_write_has_the_words_that_it_left_in_a_closed_text_file(bench, tmp_path, body, expected):
+    (tmp_path / "kept").write_text("an earlier error\n")
+    sent = bench.send(bench.write(f"with contextlib.chdir({str(tmp_path)!r}):\n {body}", SETUP))
+    bench.finish(sent)
+    effects = [effect for one in bench.read_ended_task(sent.id) if one.has_ended for effect in one.effects]
+    assert ["failure" in effect.parts for effect in effects] == expected
+
+
 def test_a_file_that_was_opened_before_the_run_counts_in_the_runs_that_change_it(bench):
     module = bench.write("print('x', file=ledger, flush=True)", "ledger = open('ledger.txt', 'a')")
     runs = [bench.finish(bench.send(module))[1] for _run in range(3)]

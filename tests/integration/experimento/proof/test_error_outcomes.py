@@ -43,6 +43,10 @@ def become(state):
 def log(text):
     sql("INSERT INTO history (ref, text) VALUES (:id, :text)", text=text)
 
+def save(path, mode, **fields):
+    with open(path, mode) as file:
+        file.write(json.dumps({"order": get_id(), "error": None, **fields}) + "\\n")
+
 def post(path="charges"):
     requests.post(f"{URL}/{path}", json={"order": get_id()}).raise_for_status()
 
@@ -112,7 +116,7 @@ def run_order(bench, module, task):
     """Return the observation of one order's task, and its error."""
     bench.database.execute("INSERT INTO orders (id) VALUES (?)", [task])
     answer = bench.send(module, task_id=task).get(timeout=60, interval=0.01)
-    operations = [operation for operation in bench.read() if operation.task == task]
+    operations = bench.read_ended_task(task)
     reads = [operation for operation in operations if operation.is_read]
     operations = [operation for operation in operations if not operation.is_read]
     return Observation(operations, reads=reads, own_tasks={task: TASK}), answer.get("error", "")
@@ -154,6 +158,7 @@ SAVE_STATE = "state = 'bounced' | with suppress(OSError): mail(); state = 'sent'
 CACHE = "try: store.setex(get_id(), 60, {}) | except redis.RedisError: pass"
 LEASE = "update('locked_until = :time', time=time.time() + 60) | post() | "
 LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
+SAVE_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: save('log.jsonl', 'a', state=text)"
 
 
 @pytest.mark.parametrize(
@@ -207,6 +212,12 @@ LOG_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: log(text)"
         ("try: post() | except OSError: mail('It failed')", "1 refused", "recorded"),
         ("become('busy') | try: post() | except OSError: mail('It failed'); raise", "2 refused", "half_done"),
         (SAVE_STATE + "update('receipt = :is_sent', is_sent=state == 'sent')", "1 refused", "recorded"),
+        # One line writes either outcome to a file.
+        (SAVE_EITHER, "1 refused", "recorded"),
+        (SAVE_EITHER, "retried 1 refused", "recovered"),
+        (SAVE_STATE + "save(get_id(), 'w', ok=state == 'sent')", "1 refused", "recorded"),
+        (SAVE_STATE + "save('log.jsonl', 'a', state='sent')", "1 refused", "swallowed"),
+        (SAVE_STATE + "save(get_id(), 'w', state=state) | save(get_id(), 'w', state='sent')", "1 refused", "swallowed"),
         # A record that is overwritten is none, and neither is a fallback.
         ("try: post() | except OSError: become('failed') | become('paid')", "1 refused", "swallowed"),
         ("try: post() | except OSError: become('failed'); raise | finally: become('paid')", "1 refused", "half_done"),
@@ -290,22 +301,34 @@ SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
         (SAVE_RATE + "update('state = 1, points = :rate', rate=rate)", "undecided"),
         (SAVE_RATE + "update('points = :rate, failed_at = CURRENT_TIMESTAMP', rate=rate)", "undecided"),  # as usual
         (SAVE_RATE + "log(rate)", "undecided"),
+        (SAVE_RATE + "save('log.jsonl', 'a', risk='low' if rate < 2 else 'high')", "undecided"),
         ("try: post() | except OSError: return update('points = 5') | update('state = 1, points = 9')", "undecided"),
         # A state or a count beside every value of a success.
         ("try: mail() | except OSError: become('sent')", "undecided"),
         (ON_ERROR.format("store.hset(get_id(), 'status', 'declined')"), "undecided"),
         (ON_ERROR.format("update('attempts = attempts + 1')"), "undecided"),
         ("n = 1 | with suppress(OSError): mail(); n = 0 | update('state = 1, attempts = :n', n=n)", "undecided"),
-        # A state or a count in place of a success.
+        # Another state, which does not say that the work is undone.
+        (ON_ERROR.format("return become('approved')"), "undecided"),
+        (ON_ERROR.format("return store.hset(get_id(), 'status', 'low')"), "undecided"),
+        (
+            "try: mail() | except OSError: return update('state = :s, points = 1', s='done') | become('sent')",
+            "undecided",
+        ),
+        # A setback or a count in place of a success.
+        (ON_ERROR.format("return update('receipt = :text', text='NO_ENVIADO')"), "presumed"),
+        ("try: post() | except OSError: return become(3) | become(2)", "presumed"),
         (ON_ERROR.format("return update('attempts = attempts + 1')"), "presumed"),
         (ON_ERROR.format("return become('declined')"), "presumed"),
         (ON_ERROR.format("return store.hset(get_id(), 'status', 'declined')"), "presumed"),
         (SAVE_STATE + "become(state)", "presumed"),
+        (SAVE_STATE + "save('log.jsonl', 'a', state=state)", "presumed"),
         (SAVE_STATE + "store.set(f'status:{get_id()}', state)", "presumed"),
         # A word or a name for the failure, an entry in a log of the handler's own, or an error that leaves the task.
         (ON_ERROR.format("update('receipt = :text', text='charge failed')"), "certain"),
         (ON_ERROR.format("update('points = 5, failed_at = CURRENT_TIMESTAMP')"), "certain"),
         (ON_ERROR.format("log('declined')"), "certain"),
+        (SAVE_STATE + "save('log.jsonl', 'a', state=state.replace('bounced', 'failed'))", "certain"),
         (ON_ERROR.format("store.sadd('to_review', get_id())"), "certain"),
         (ON_ERROR.format("update('points = 5'); raise"), "certain"),
     ],
