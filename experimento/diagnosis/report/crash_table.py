@@ -102,13 +102,14 @@ def name_altered(rows: Sequence[CrashRow]) -> str:
     return " ".join(shorten_list(names, 1))
 
 
-def explain_unknown_rows(rows: Sequence[CrashRow], *, is_errors_only: bool = False) -> Iterator[str]:
+def explain_unknown_rows(rows: Sequence[CrashRow]) -> Iterator[str]:
     """Yield a sentence for each `why` of some rows, which names those rows."""
     for why in dict.fromkeys(row.why for row in rows if row.why):
-        points = [_name_row(row, is_errors_only=is_errors_only) for row in rows if row.why == why]
-        points = shorten_list(points, _MAX_NAMED_CRASHES)
+        points = [row.point for row in rows if row.why == why]
+        names = [_("una petición normal") if point == BASELINE else format_point(point) for point in points]
+        names = shorten_list(names, _MAX_NAMED_CRASHES)
         reason = clean(why.rstrip("."), 500)
-        yield _("Sin resultado en {crashes}: {why}.", crashes="; ".join(points), why=reason)
+        yield _("Sin resultado en {crashes}: {why}.", crashes="; ".join(names), why=reason)
 
 
 def list_remarks(rows: Sequence[CrashRow], pools: str) -> list[str]:

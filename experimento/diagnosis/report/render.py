@@ -165,7 +165,7 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
     noted_reasons = {note.values.get("why") for note in report.notes}
     unknown_rows = [row for row in report.crashes if row.why not in noted_reasons]
-    notes += map(quote, crash_table.explain_unknown_rows(unknown_rows, is_errors_only=report.is_errors_only))
+    notes += map(quote, crash_table.explain_unknown_rows(unknown_rows))
     notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
     if report.proved_at:
         made = format_time(replace(report, time=report.proved_at))

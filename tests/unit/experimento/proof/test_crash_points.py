@@ -18,7 +18,7 @@ from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
 from experimento.output.terminal import WIDE, make_literal_console
-from experimento.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
+from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.planning import order_crashes, plan_crashes
@@ -183,3 +183,8 @@ def test_cheap_trials_precede_the_restarts_unless_they_can_leave_data_half_writt
     cheap = [CrashPoint("a", CrashStep.EFFECT, trial) for trial in (Trial.TASK_ERROR, Trial.CHILD_KILL)]
     expected = [child, *cheap, worker] if goes_early else [child, worker, *cheap]
     assert order_crashes(expected[::-1], operations) == expected
+
+
+def test_a_request_without_a_fault_is_named_in_the_reason_for_its_missing_outcome():
+    row = CrashRow(BASELINE, CrashOutcome.UNKNOWN, why="no terminó")
+    assert list(crash_table.explain_unknown_rows([row])) == ["Sin resultado en una petición normal: no terminó."]
