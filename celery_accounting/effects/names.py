@@ -19,8 +19,9 @@ _STATE_NAME = re.compile(r"(?i)(?:state|status|code|estado)$")
 _SETBACK_WORD = re.compile(
     r"""(?ix) (?<![a-z]) (?:
         (?:un|not.?) (?:sent|deliver|paid|reach|avail|success) | bounce | declin | reject | refus | abort | cancel
-        | timed?.?out | retry | (?:re)?queued | pending | defer | (?:dead|review) (?![a-z])
-        | no.? (?:enviad|entregad|pagad) | rebot | rechaz | reintent | pendiente | revis(?:ar|i[oó]n)
+        | timed?.?out | retry | (?:re)?queued | pending | defer | (?:dead|review) (?![a-z]) | unable | could.?no?.?t
+        | no.se.pudo | no.? (?:enviad|entregad|pagad) | rebot | rechaz | reintent | pendiente
+        | revis(?:ar|i[oó]n)
     )"""
 )
 _SUCCESS_NAME = re.compile(r"(?i)(?<![a-z])(?:ok|success|succeeded|sent|delivered|exito|enviad[oa]|entregad[oa])$")

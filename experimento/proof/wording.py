@@ -47,7 +47,15 @@ _EFFECTS = {
     EffectKind.CONNECTION: N_("conexión con {target}"),
     EffectKind.PROCESS: N_("proceso hijo {target}"),
 }
-_SEEN_DOUBTS = (Doubt.SAME_PATCH, Doubt.LEASE, Doubt.KEPT_KEY, Doubt.OVERLAP, Doubt.SPLIT_TOTAL, Doubt.FALLBACK)
+_SEEN_DOUBTS = (
+    Doubt.SAME_PATCH,
+    Doubt.LEASE,
+    Doubt.KEPT_KEY,
+    Doubt.OVERLAP,
+    Doubt.SPLIT_TOTAL,
+    Doubt.FALLBACK,
+    Doubt.ATTEMPT_LOG,
+)
 _DOUBTFUL_DEVIATIONS = {
     Deviation.UNSEEN: N_("no se ve: {effect}"),
     Deviation.UNEXPECTED: N_("solo tras la caída: {effect}"),

@@ -69,13 +69,19 @@ def _has_effect_without_answer(analysis: Analysis) -> bool:
 
 
 def _is_certain(record: Effect, analysis: Analysis) -> bool:
-    """Return whether a record is a message, names the failure, or is an entry in a log that only handlers write."""
+    """Return whether a record is a message, names the failure, or sets the work aside for later."""
     usual = _list_usual_writes(record, analysis)
     if not is_stored(record) or mentions_new_failure(record, usual):
         return True
-    if not usual and _adds_entries(record):
+    if not usual and _adds_entries(record) and (_is_backlog(record, analysis) or _says_unfinished(record, analysis)):
         return True
     return any(map(Guess.FAILURE.fits, _list_unusual_names(record, analysis)))
+
+
+def _is_backlog(record: Effect, analysis: Analysis) -> bool:
+    """Return whether a target is named like `dead_letters` or `retry_queue`, unless the file declares it work."""
+    has_name = any(guess.fits(record.target) for guess in (Guess.BACKLOG, Guess.FAILURE, Guess.ATTEMPT))
+    return has_name and analysis.declared.find_treatment(record.kind, record.target) != "work"
 
 
 def _has_other_outcome(analysis: Analysis) -> bool:
@@ -134,7 +140,7 @@ def _is_among(write: Write, others: list[Write]) -> bool:
 
 
 def _adds_entries(effect: Effect) -> bool:
-    """Return whether an effect inserts a row, or adds to a list, a set or a file."""
+    """Return whether an effect inserts a row, creates a file, or adds to a list, a set or a file."""
     if effect.changes:
         return any(row.before is None for row in effect.changes)
-    return effect.action is Action.ADD or effect.target.startswith(("SADD ", "ZADD "))
+    return effect.is_new or effect.action is Action.ADD or effect.target.startswith(("SADD ", "ZADD "))

@@ -23,7 +23,7 @@ from experimento.proof.compare.row_history import RequestRows, RowHistory, Value
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes
 from experimento.proof.judge.model import Analysis, Handling
 from experimento.proof.model.evidence import Observation
-from experimento.proof.model.points import Deviation, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 from experimento.proof.model.recording import HANDLER, RELAY, WEB, OwnedEffect, Owner, Recording, Site, list_effects
 
 _Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
@@ -110,7 +110,7 @@ class _HandlerFinder:
         work = [owned for owned in effects if owned.owner is not HANDLER and owned.site not in undone]
         differences = self._compare(work)
         compensated = self._list_compensated(differences, effects) if handling else set()
-        differences = [_doubt_if_refunded(difference, handling) for difference in differences]
+        differences = [self._doubt_if_logged(_doubt_if_refunded(difference, handling)) for difference in differences]
 
         left = [owned for owned in work if owned.site in lasting_sites and self._is_work(owned, recording)]
         held_sites = {site for site, _column in lasting - self._lasting if site in self._effects}
@@ -229,6 +229,17 @@ class _HandlerFinder:
         merged = [owned._replace(owner=owner) if owned.owner is HANDLER else owned for owned in effects]
         still_differing = {difference.where for difference in self._compare(merged)}
         return {difference.where for difference in differences} - still_differing
+
+    def _doubt_if_logged(self, difference: EffectDifference) -> EffectDifference:
+        """`finally: log.write(code)` adds a line for each attempt, and no word in it need say which one failed."""
+        if difference.deviation is not Deviation.REPEATED or difference.kind is not EffectKind.FILE:
+            return difference
+        after_error = {effect.site for effect in self._after_error if effect.action is Action.ADD}
+        later_calls = {site.call for site in self._later_sites}
+        sites = {effect.site for effect in self._analysis.list_effects_of(difference)}
+        if sites and sites <= after_error & later_calls:
+            return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.ATTEMPT_LOG)
+        return difference
 
     def _is_metric(self, effect: Effect) -> bool:
         """Return whether a handler only counted the error in a key of all requests, which does not say what failed."""

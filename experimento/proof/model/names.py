@@ -35,6 +35,10 @@ class Guess(Enum):
 
     # Other columns, tables and errors.
     FAILURE = r"fail|error|fall[aio]"
+    BACKLOG = r"""
+        dead(?!line) | dlq | outbox | spool | backlog | pending | defer | later | review(?!ed) | alert | incident
+        | resend | redeliver | undeliver | unsent | bounce | pendiente | revisar | reenvi | rebot
+    """
     RETRY_TIME = r"schedul|retry_(?:at|on|time)|_after$|^next_|^due|programad|^proxim"
     LAST_WRITE = r"updat|modif|chang|touch|seen|last|actualiz|ultim"  # such as `updated_at`
     REFERENCE = r"_(?:id|uuid|pk)$|^id_"

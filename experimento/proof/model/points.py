@@ -44,6 +44,7 @@ class Doubt(StrEnum):
     REDONE = "redone"  # a sweeper ran a failed task again, which may store other values on purpose
     SPLIT_TOTAL = "split_total"  # two runs added unusual amounts, whose digests cannot be added up
     FALLBACK = "fallback"  # a task went on without the answer to a read, and may have used a default value
+    ATTEMPT_LOG = "attempt_log"  # a failed attempt and its retry each appended to a file, perhaps on purpose
 
 
 DOUBTS = {
@@ -63,6 +64,7 @@ DOUBTS = {
     Doubt.REDONE: N_("otra ejecución rehízo el trabajo con otros valores"),
     Doubt.SPLIT_TOTAL: N_("cada ejecución sumó otra cantidad que la normal, y no se sabe si juntas dan el total"),
     Doubt.FALLBACK: N_("la tarea siguió sin su respuesta, quizá con un valor de respaldo"),
+    Doubt.ATTEMPT_LOG: N_("el intento fallido también lo escribió, así que puede ser un registro de intentos"),
 }
 
 

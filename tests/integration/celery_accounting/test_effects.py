@@ -208,6 +208,8 @@ def test_a_change_to_a_file_is_recorded(bench, tmp_path, body, expected):
         ("for text in ('sent', 'failed', 'sent'): print(text, file=open('kept', 'a'))", [False, True, False]),
         ("for text in ('failed', 'failed'): pathlib.Path('kept').write_text(text)", [False, True]),
         ("pathlib.Path('new').write_text('failed'); os.replace('new', 'kept')", [False, True, False]),
+        ("print('header', 'failed', sep='\\n', file=open('kept', 'a'))", [True]),
+        ("pathlib.Path('kept').write_text('item 1, ' * 50_000 + 'failed')", [True]),
         ("pathlib.Path('kept').write_bytes(b'\\0failed')", [False]),
         ("global held; held = open('kept', 'w'); print('failed', file=held, flush=True)", [False]),  # it may be locked
     ],

@@ -215,6 +215,10 @@ SAVE_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: save('log
         # One line writes either outcome to a file.
         (SAVE_EITHER, "1 refused", "recorded"),
         (SAVE_EITHER, "retried 1 refused", "recovered"),
+        ("n = 0 | try: post(); n = 200 | finally: save('log.jsonl', 'a', n=n)", "retried 1 refused", "undecided"),
+        ("save('log.jsonl', 'a') | post()", "retried 2 refused", "repeated"),
+        ("post() | save('log.jsonl', 'a') | mail()", "retried 3 refused", "repeated"),
+        (SAVE_STATE + "print('mails failed:', int(state != 'sent'), file=open('n.txt', 'a'))", "1 refused", "recorded"),
         (SAVE_STATE + "save(get_id(), 'w', ok=state == 'sent')", "1 refused", "recorded"),
         (SAVE_STATE + "save('log.jsonl', 'a', state='sent')", "1 refused", "swallowed"),
         (SAVE_STATE + "save(get_id(), 'w', state=state) | save(get_id(), 'w', state='sent')", "1 refused", "swallowed"),
@@ -303,6 +307,10 @@ SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
         (SAVE_RATE + "log(rate)", "undecided"),
         (SAVE_RATE + "save('log.jsonl', 'a', risk='low' if rate < 2 else 'high')", "undecided"),
         ("try: post() | except OSError: return update('points = 5') | update('state = 1, points = 9')", "undecided"),
+        # An entry that only the handler adds, and that says nothing of a failure.
+        (ON_ERROR.format("log('approved')"), "undecided"),
+        (ON_ERROR.format("save('finished.txt', 'a')"), "undecided"),
+        (ON_ERROR.format("store.sadd('cleared', get_id())"), "undecided"),
         # A state or a count beside every value of a success.
         ("try: mail() | except OSError: become('sent')", "undecided"),
         (ON_ERROR.format("store.hset(get_id(), 'status', 'declined')"), "undecided"),
@@ -324,10 +332,12 @@ SAVE_RATE = "rate = 1.5 | with suppress(OSError): post(); rate = 2.5 | "
         (SAVE_STATE + "become(state)", "presumed"),
         (SAVE_STATE + "save('log.jsonl', 'a', state=state)", "presumed"),
         (SAVE_STATE + "store.set(f'status:{get_id()}', state)", "presumed"),
-        # A word or a name for the failure, an entry in a log of the handler's own, or an error that leaves the task.
+        # A word or a name for the failure, an entry in a backlog, or an error that leaves the task.
         (ON_ERROR.format("update('receipt = :text', text='charge failed')"), "certain"),
         (ON_ERROR.format("update('points = 5, failed_at = CURRENT_TIMESTAMP')"), "certain"),
         (ON_ERROR.format("log('declined')"), "certain"),
+        (ON_ERROR.format("store.rpush('dlq', get_id())"), "certain"),
+        (ON_ERROR.format("save(f'outbox-{get_id()}', 'w')"), "certain"),
         (SAVE_STATE + "save('log.jsonl', 'a', state=state.replace('bounced', 'failed'))", "certain"),
         (ON_ERROR.format("store.sadd('to_review', get_id())"), "certain"),
         (ON_ERROR.format("update('points = 5'); raise"), "certain"),
