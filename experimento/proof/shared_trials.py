@@ -26,12 +26,14 @@ _EXPIRY_MARGIN = 5.0  # seconds that a claim must have left, for a hold and the 
 class _Exposure(NamedTuple):
     """How much a deploy can do to a brief task."""
 
+    may_wait: bool  # it ended after its subtask. On a busy machine that also happens without a wait
     publishes: bool  # a worker that is stopping may take the new message, and lose it
     seconds: float
 
     def covers(self, other: "_Exposure") -> bool:
+        waits_as_much = self.may_wait or not other.may_wait
         publishes_as_much = self.publishes or not other.publishes
-        return publishes_as_much and other.seconds <= self.seconds + _JITTER
+        return waits_as_much and publishes_as_much and other.seconds <= self.seconds + _JITTER
 
 
 def plan_shared_deploys(
@@ -41,6 +43,7 @@ def plan_shared_deploys(
 
     Both tasks are brief, and have the same worker and settings. The stand-in is the one that is easier to harm: of a
     task of 0.1 s and one of 0.8 s, only the second shows that a grace period of 0.5 s is too short.
+    A task that may wait for a subtask is always deployed, and stands in for the others if that does no harm.
     """
     if any(worker.has_shutdown_hook is not False for worker in workers):  # it may close what only one task uses
         return {}
@@ -56,17 +59,16 @@ def plan_shared_deploys(
             # Take the first among equals, so that jitter does not change the choice from proof to proof.
             stand_in = next(point for point, exposure in exposures.items() if exposure.covers(worst))
             tried = exposures.pop(stand_in)
-            for point in [point for point, exposure in exposures.items() if tried.covers(exposure)]:
+            covered = [point for point, exposure in exposures.items() if tried.covers(exposure)]
+            for point in [point for point in covered if not exposures[point].may_wait]:
                 stand_ins[point] = stand_in
                 del exposures[point]
     return stand_ins
 
 
 def _may_share_deploy(point: CrashPoint, usual: UsualRequest) -> bool:
-    """Return whether a task is brief, waits for no other, and publishes nothing that could expire in a restart."""
+    """Return whether a task is brief, and publishes nothing that could expire in a restart."""
     if not point.process or find_task_occasion(point.task, usual) is not Occasion.BRIEF_CRASH:
-        return False
-    if all(_outlasts_subtask(point.task, baseline.observation) for baseline in usual.baselines):
         return False
     has_expiring_message = any(event.kind == Kind.EXPIRES for event in usual.last.observation.events)
     return not (has_expiring_message and _measure_exposure(point.task, usual).publishes)
@@ -92,7 +94,8 @@ def _measure_exposure(task: str, usual: UsualRequest) -> _Exposure:
     effects = list_effects(record for record in usual.last.observation.operations if record.name == task)
     publishes = any(effect.kind is EffectKind.PUBLISH for effect in effects)
     is_declared = task in usual.declared.is_long_by_task
-    return _Exposure(publishes, 0.0 if is_declared else measure_task(task, usual))
+    may_wait = all(_outlasts_subtask(task, baseline.observation) for baseline in usual.baselines)
+    return _Exposure(may_wait, publishes, 0.0 if is_declared else measure_task(task, usual))
 
 
 def has_let_task_finish(crash: Crash) -> bool:

@@ -64,8 +64,7 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     page.copy(diagnosis, "diagnose").keep((HEADLINE, None))
     losses = page.run("--prove", Exit.NOT_MET).keep(SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
-    # On a busy machine `tell` can end before `ship`. Then `ship` may have waited for it, and gets its own deploy.
-    assert losses.has(r"(Reinicios|Restarts): [12]\."), losses.text
+    assert losses.has("(Reinicios|Restarts): 1"), losses.text
     assert not losses.has("Reiniciando|Restarting")
     page.copy(losses, "diagnose").keep(SUMMARY)
     accepted = page.run(" accept ").keep(("^(Aceptado ahora|Accepted now)", r"mails\.txt"), "^(Se añadió|Added) ")

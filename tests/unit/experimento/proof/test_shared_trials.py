@@ -36,10 +36,10 @@ def make_usual(observation):
     return UsualRequest([Baseline(observation, frozenset())] * 2, frozenset(observation.own_tasks.values()), "")
 
 
-def plan(durations, *, publishers="", late="", elsewhere="", expiring="", parent_of_c="", hook=False):
+def plan(durations, *, publishers="", late="", elsewhere="", expiring="", parent_of_b="", parent_of_c="", hook=False):
     """Return the stand-in of each of the tasks `a`, `b` and `c` that has one."""
     events = [make_event("expires", task) for task in expiring]
-    events.append(make_event("sent", "c", parent=parent_of_c))
+    events += [make_event("sent", "b", parent=parent_of_b), make_event("sent", "c", parent=parent_of_c)]
     points = []
     for task, seconds in zip("abc", durations, strict=True):
         events += [make_event("received", task), make_event("started", task), make_event("finished", task, seconds)]
@@ -61,7 +61,8 @@ def plan(durations, *, publishers="", late="", elsewhere="", expiring="", parent
         ((0.01, 0.01, 0.01), {"publishers": "b"}, {"a": "b", "c": "b"}),
         ((0.01, 0.8, 0.5), {"publishers": "a"}, {"c": "b"}),
         ((0.01, 0.01, 0.01), {"publishers": "ab", "expiring": "c"}, {}),
-        ((0.01, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b"}, {"c": "a"}),  # `b` may wait for `c`
+        ((0.01, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b"}, {"a": "b", "c": "b"}),  # `b` may wait for `c`
+        ((0.09, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b", "parent_of_b": "a"}, {"c": "a"}),  # both may wait
         ((0.01, 0.01, 0.01), {"hook": True}, {}),
         ((0.01, 0.01, 0.01), {"hook": None}, {}),  # an older package does not say
     ],
