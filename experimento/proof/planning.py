@@ -139,11 +139,14 @@ def _list_atomic_tasks(operations: Sequence[Operation]) -> set[str]:
 
 
 def _group_runs(events: Sequence[Event]) -> dict[str, list[Delivery]]:
-    """Return the deliveries that started, by task name and in the order of their starts."""
+    """Return the deliveries that started, by task name and in the order of their starts.
+
+    The names are in the order of their first messages, since two slots of a pool may start those in either order.
+    """
     runs = [delivery for delivery in Deliveries(events) if delivery.start and not delivery.is_poll]
-    runs_by_name: dict[str, list[Delivery]] = {}
+    runs_by_name: dict[str, list[Delivery]] = {run.name: [] for run in sorted(runs, key=_get_first_time)}
     for run in sorted(runs, key=lambda run: _get_time(run.start)):
-        runs_by_name.setdefault(run.name, []).append(run)
+        runs_by_name[run.name].append(run)
     return runs_by_name
 
 
@@ -202,6 +205,11 @@ def _list_task_trials(situation: Situation) -> Iterator[Trial]:
         steps = [CrashStep(code) for code in trial.spec.steps]  # raises ValueError for a misspelled code
         if situation.step in steps and trial.is_crash and not trial.hits_web and trial.spec.is_possible(situation):
             yield trial
+
+
+def _get_first_time(run: Delivery) -> int:
+    """Return when a message was first seen. Its publication may be recorded late, or not at all."""
+    return min(_get_time(event) for event in (run.publication, run.receipt, run.start) if event)
 
 
 def _get_time(event: Event | None) -> int:

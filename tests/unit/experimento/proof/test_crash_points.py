@@ -64,6 +64,18 @@ def test_the_steps_follow_what_the_task_did(lines, steps):
     assert " ".join(plan(*lines).split()[1:-1]) == steps
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        ("published a", "published b", *run("b"), *run("a")),
+        ("received a", *run("b"), *run("a")[1:]),  # the publisher keeps no journal
+        (*run("a", "published a>b"), "published a", *run("b")),  # the publisher wrote its line late
+    ],
+)
+def test_tasks_are_planned_in_the_order_of_their_messages_whichever_starts_first(lines):
+    assert list(dict.fromkeys(point[0] for point in plan(*lines).split())) == ["a", "b"]
+
+
 def make_report(outcome, cause=None, finding_outcome="", **fields):
     findings = (to_document(Finding(cause, finding_outcome, 1, cause.remedy, "<b>")),) if cause else ()
     point = CrashPoint("<b>", CrashStep.FINISHED, Trial.WORKER_KILL, process="worker")
