@@ -134,6 +134,9 @@ def test_chord_unlock_belongs_to_its_chord_and_hides_no_loss(site):
     good, bad = site.produce("[chord([ok.si(), member.si()], body.si()).delay().id for member in (ok, fail)]")
     with site.worker():
         site.assert_outcomes({lost: (Outcome.LOST, Stage.HANDED_OVER), good: DONE, bad: FAILED})
+        # This also ends the polls. A pool that is stopped as it hands one to a child takes 30 s to exit.
+        site.client.lpush("celery", header)
+        site.assert_outcomes({lost: DONE, good: DONE, bad: FAILED})
 
 
 @pytest.mark.parametrize("pool", ["prefork", "threads"])
