@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from comun.alerts.delivery import Delivery
+from comun.alerts.delivery import Delivery, RecipientHistory
 from comun.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
@@ -79,26 +79,35 @@ def deliver_with_retries(
     first_pause: float = FIRST_PAUSE,
     is_wanted: Callable[[], bool] = lambda: True,
     report: Callable[[str], object] = log.warning,
+    defer: Callable[[Delivery], object] | None = None,
 ) -> bool | None:
     """Deliver one alert that is in no backlog, retrying with backoff. Return whether anybody may have got it.
 
-    Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`.
+    Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`. A recipient who does not
+    reply needs a long pause. If `defer` is given, it gets the delivery in place of that wait.
     """
     delivery = Delivery(alert)
+    history = RecipientHistory()
     for attempt in range(1, attempts + 1):
         try:
-            delivery.attempt(deliver, time.time(), {})
+            delivery.attempt(deliver, time.time(), history)
         except FAILURES as exc:
             report(f"alert channel={name} attempt={attempt} failed={describe(exc)}")
             pause = max(compute_pause(attempt, first_pause, LONGEST_PAUSE), read_retry_after(exc, time.time()))
         else:
             return True
-        if attempt == attempts or delivery.is_refused or delivery.is_resting(deliver, time.time() + pause, {}):
+        rest = delivery.measure_rest(deliver, time.time(), history)
+        if delivery.unanswered and defer is None:
+            pause = max(pause, rest)
+        if attempt == attempts or delivery.is_refused or rest > pause:
             break
         time.sleep(pause)
         if not is_wanted():
             return None
-    log.error("alert channel=%s given up: %s", name, alert["text"])
+    if delivery.unanswered and defer:
+        defer(delivery)
+    else:
+        log.error("alert channel=%s given up: %s", name, alert["text"])
     return delivery.may_have_arrived
 
 

@@ -18,7 +18,7 @@ import redis
 
 from comun.alerts import health
 from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
-from comun.alerts.delivery import Delivery
+from comun.alerts.delivery import Delivery, RecipientHistory
 from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, describe, read_retry_after
 from comun.errors import SuiteError
 
@@ -77,7 +77,7 @@ class Courier:
         self._first_pause = first_pause
         self._longest_pause = longest_pause
         self._clock = clock
-        self._accepted_at: dict[str, float] = {}  # by recipient
+        self._history = RecipientHistory()
         self._spared: dict[str, _Backoff] = {}  # the recipients whom the first attempt at a new alert leaves out
         self._queue_backoff = _Backoff()
         # Deferred alerts that fail alike share a backoff, so a dead address is not tried once for each target.
@@ -87,9 +87,8 @@ class Courier:
 
     def deliver_next(self) -> bool:
         """Make the attempt that is due, if any. Return whether to call again at once. Raises the backlog's errors."""
-        if not self._has_resumed:  # before a later alert about the same target replaces it
-            for interrupted in filter(attrgetter("was_interrupted"), self._backlog.list_deferred()):
-                self._try_deferred(interrupted)
+        if not self._has_resumed:
+            self._resume()
             self._has_resumed = True
         now = self._clock()
         if alert := self._backlog.next_alert():
@@ -99,6 +98,15 @@ class Courier:
             return is_due
         delivery = None if self._reading.measure_wait(now) else self._choose_deferred(now)
         return delivery is not None and self._try_deferred(delivery)
+
+    def _resume(self) -> None:
+        """Go on from where the last run stopped, before a later alert about the same target replaces what it left."""
+        deferred = self._backlog.list_deferred()
+        for delivery in deferred:
+            for recipient, silence in delivery.unanswered.items():
+                self._history.extend_silence(recipient, silence.since)
+        for interrupted in filter(attrgetter("was_interrupted"), deferred):
+            self._try_deferred(interrupted)
 
     def _try_queued(self, delivery: Delivery) -> None:
         attempt = self._queue_backoff.failures + 1
@@ -127,7 +135,7 @@ class Courier:
 
     def _attempt(self, delivery: Delivery, number: str, spared: Collection[str] = ()) -> Exception | None:
         try:
-            delivery.attempt(self._deliver, self._clock(), self._accepted_at, spared, partial(self._save, delivery))
+            delivery.attempt(self._deliver, self._clock(), self._history, spared, partial(self._save, delivery))
         except FAILURES as exc:
             self._report(f"alert channel={self._name} attempt={number} failed={describe(exc)}")
             if isinstance(exc, RecipientsFailed) and exc.is_partial:
@@ -168,16 +176,23 @@ class Courier:
 
         shortest_wait = self._longest_pause
         for delivery in sorted(deferred, key=lambda delivery: delivery.tried if delivery.tried <= now else 0.0):
-            if delivery.is_resting(self._deliver, now, self._accepted_at):
-                continue
-            backoff = self._get_backoff(delivery)
-            last_accepted = max((self._accepted_at.get(recipient, 0.0) for recipient in delivery.missing), default=0.0)
-            is_mended = last_accepted > backoff.start
-            if is_mended or not backoff.measure_wait(now):
+            if delivery.is_refused and not delivery.measure_unanswered_rest(now, self._history):
+                delivery.is_refused = False  # the long pause of those who refuse must not hold up one who is silent
+            wait = self._measure_wait(delivery, now)
+            if not wait:
                 return delivery
-            shortest_wait = min(shortest_wait, backoff.measure_wait(now))
+            shortest_wait = min(shortest_wait, wait)
         self._reading = _Backoff(start=now, pause=shortest_wait)
         return None
+
+    def _measure_wait(self, delivery: Delivery, now: float) -> float:
+        """Return the seconds until a deferred alert is due."""
+        if rest := delivery.measure_rest(self._deliver, now, self._history):
+            return rest
+        backoff = self._get_backoff(delivery)
+        accepted_at = self._history.accepted_at
+        is_mended = any(accepted_at.get(recipient, 0.0) > backoff.start for recipient in delivery.missing)
+        return 0.0 if is_mended else backoff.measure_wait(now)
 
     def _get_backoff(self, delivery: Delivery) -> _Backoff:
         return self._backoffs[_name_obstacle(delivery)]

@@ -1,17 +1,20 @@
 """One alert on its way through one channel: who has it, who lacks it, and who may have it. Times are epoch seconds."""
 
 import hashlib
+import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, classify_failure
 from comun.alerts.wording import FAILING_CHANNEL, INVALID_FILE
 from comun.config.targets import DEFAULT
 from comun.store import entries
 
-# Seconds that a recipient is left alone after each attempt that may have reached them. Then the attempts end.
-UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, float("inf"))
+# Seconds that a recipient is left alone after each reply that does not say who has the alert. Then the attempts end.
+UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, math.inf)
+SHORTEST_UNANSWERED_PAUSE = 30.0  # seconds
+LONGEST_UNANSWERED_PAUSE = 3_600.0
 PROGRESS = "progress"  # the key that a stored alert has besides its own
 
 
@@ -35,20 +38,51 @@ class Resumable(Protocol):
         """
 
 
+class Silence(NamedTuple):
+    """A period in which a recipient has confirmed no alert. It begins with an attempt that gets no reply."""
+
+    since: float
+    last_attempt: float
+
+    @property
+    def pause(self) -> float:
+        """The seconds until the next attempt: half of the silence, within limits. Six silent minutes give three."""
+        half = (self.last_attempt - self.since) / 2
+        return min(max(half, SHORTEST_UNANSWERED_PAUSE), LONGEST_UNANSWERED_PAUSE)
+
+
+@dataclass(slots=True)
+class RecipientHistory:
+    """What all the alerts of a channel have shown of each recipient."""
+
+    accepted_at: dict[str, float] = field(default_factory=dict)
+    silent_since: dict[str, float] = field(default_factory=dict)
+
+    def record_acceptance(self, recipient: str, now: float) -> None:
+        self.accepted_at[recipient] = now
+        self.silent_since.pop(recipient, None)
+
+    def extend_silence(self, recipient: str, now: float) -> Silence:
+        """Record an attempt without a reply, and return the silence that it starts or continues."""
+        self.silent_since[recipient] = min(self.silent_since.get(recipient, now), now)
+        return Silence(self.silent_since[recipient], now)
+
+
 @dataclass(slots=True)
 class Delivery:
     """An alert and the results of its attempts. Recipients are hashes, because a topic or a token is a secret."""
 
     alert: Mapping[str, Any]
     receipts: set[str] = field(default_factory=set)  # `recipient:part` for each accepted part of the message
-    unconfirmed: dict[str, list[float]] = field(default_factory=dict)  # recipient → attempts that may have arrived
+    unconfirmed: dict[str, list[float]] = field(default_factory=dict)  # recipient → attempts with an ambiguous reply
     missing: tuple[str, ...] = ()  # the recipients for whom the last attempt failed
     is_refused: bool = False  # whether all those who were tried refused it for good
     tried: float = 0.0
+    unanswered: dict[str, Silence] = field(default_factory=dict)  # the recipients whose last attempt got no reply
 
     @property
     def may_have_arrived(self) -> bool:
-        return bool(self.receipts or self.unconfirmed)
+        return bool(self.receipts or self.unconfirmed or self.unanswered)
 
     @property
     def was_interrupted(self) -> bool:
@@ -59,16 +93,16 @@ class Delivery:
         self,
         deliver: Callable[[Any], None],
         now: float,
-        accepted_at: dict[str, float],
+        history: RecipientHistory,
         spared: Collection[str] = (),
         checkpoint: Callable[[], None] | None = None,
     ) -> None:
-        """Send the alert to those who lack it, except the `spared` recipients. Raises one of FAILURES.
+        """Send the alert to those who lack it, except the `spared` recipients, and update `history`.
 
-        `accepted_at` has the time at which each recipient last accepted any alert, and is updated.
+        Raises one of FAILURES.
         """
         self.tried = now
-        resting = self._find_resting(now, accepted_at)
+        resting = {name for name in (*self.unconfirmed, *self.unanswered) if self._measure_rest_of(name, now, history)}
         earlier_receipts = set(self.receipts)
         try:
             if isinstance(deliver, Resumable):
@@ -77,32 +111,53 @@ class Delivery:
                 deliver(self.alert)
                 self.receipts.add(_hash_address(deliver))
         except FAILURES as exc:
+            self._record_acceptances(self.receipts - earlier_receipts, now, history)
             misses = _list_misses(deliver, exc)
             self.missing = tuple(sorted(miss.recipient for miss in misses))
             new_misses = [miss for miss in misses if miss.recipient not in resting]
             self.is_refused = all(miss.kind is FailureKind.REFUSED for miss in new_misses)
-            for miss in new_misses:
-                may_have_it = miss.kind is FailureKind.UNCONFIRMED and miss.recipient not in spared
-                if may_have_it and not is_pager(deliver):  # a pager drops copies by their key
-                    self.unconfirmed.setdefault(miss.recipient, []).append(now)
+            self.unanswered = {name: silence for name, silence in self.unanswered.items() if name in resting}
+            if not is_pager(deliver):  # a pager drops copies by their key
+                self._record_possible_copies([miss for miss in new_misses if miss.recipient not in spared], history)
             raise
-        finally:
-            accepted_at.update((receipt.partition(":")[0], now) for receipt in self.receipts - earlier_receipts)
+        self._record_acceptances(self.receipts - earlier_receipts, now, history)
 
-    def is_resting(self, deliver: Callable[[Any], None], now: float, accepted_at: Mapping[str, float]) -> bool:
-        """Return whether everybody who lacks the alert must be left alone for now."""
+    def measure_rest(self, deliver: Callable[[Any], None], now: float, history: RecipientHistory) -> float:
+        """Return the seconds for which everybody who lacks the alert must be left alone. They can be infinite."""
         missing = self.missing if isinstance(deliver, Resumable) else (_hash_address(deliver),)
-        return bool(missing) and self._find_resting(now, accepted_at).issuperset(missing)
+        return min((self._measure_rest_of(recipient, now, history) for recipient in missing), default=0.0)
 
-    def _find_resting(self, now: float, accepted_at: Mapping[str, float]) -> set[str]:
-        """Return the recipients in one of UNCONFIRMED_PAUSES. Accepting another alert ends a pause, even the last."""
-        resting = set()
-        for recipient, times in self.unconfirmed.items():
-            is_exhausted = len(times) > len(UNCONFIRMED_PAUSES)
-            is_mended = accepted_at.get(recipient, 0.0) > times[-1]
-            if is_exhausted or (not is_mended and 0 <= now - times[-1] < UNCONFIRMED_PAUSES[len(times) - 1]):
-                resting.add(recipient)
-        return resting
+    def measure_unanswered_rest(self, now: float, history: RecipientHistory) -> float:
+        """Return the seconds until a recipient who did not reply is due. They are infinite if there is none."""
+        return min((self._measure_rest_of(recipient, now, history) for recipient in self.unanswered), default=math.inf)
+
+    def _measure_rest_of(self, recipient: str, now: float, history: RecipientHistory) -> float:
+        """Return what is left of a recipient's pause. It ends if they accept another alert, or the clock goes back."""
+        if silence := self.unanswered.get(recipient):
+            start, pause = silence.last_attempt, silence.pause
+        elif attempts := self.unconfirmed.get(recipient):
+            if len(attempts) > len(UNCONFIRMED_PAUSES):
+                return math.inf
+            start, pause = attempts[-1], UNCONFIRMED_PAUSES[len(attempts) - 1]
+        else:
+            return 0.0
+        is_mended = history.accepted_at.get(recipient, 0.0) > start
+        if is_mended or now < start:
+            return 0.0
+        return max(0.0, start + pause - now)
+
+    @staticmethod
+    def _record_acceptances(new_receipts: Collection[str], now: float, history: RecipientHistory) -> None:
+        for receipt in new_receipts:
+            recipient, _separator, _part = receipt.partition(":")
+            history.record_acceptance(recipient, now)
+
+    def _record_possible_copies(self, misses: Collection[Miss], history: RecipientHistory) -> None:
+        for miss in misses:
+            if miss.kind is FailureKind.UNANSWERED:
+                self.unanswered[miss.recipient] = history.extend_silence(miss.recipient, self.tried)
+            elif miss.kind is FailureKind.UNCONFIRMED:
+                self.unconfirmed.setdefault(miss.recipient, []).append(self.tried)
 
 
 def is_pager(deliver: object) -> bool:
@@ -134,6 +189,7 @@ def encode_delivery(delivery: Delivery) -> dict[str, Any]:
         "missing": delivery.missing,
         "is_refused": delivery.is_refused,
         "tried": delivery.tried,
+        "unanswered": delivery.unanswered,
     }
     return {**delivery.alert, PROGRESS: progress}
 
@@ -146,13 +202,21 @@ def decode_delivery(stored: Mapping[str, Any]) -> Delivery:
     progress = alert.pop(PROGRESS, None)
     if progress is None:
         return Delivery(alert)
+    unconfirmed = {
+        name: list(map(entries.parse_time, times)) for name, times in progress["unconfirmed"].items() if times
+    }
+    if "unanswered" in progress:
+        unanswered = {name: Silence(*map(entries.parse_time, times)) for name, times in progress["unanswered"].items()}
+    else:  # release 1.7.0 stored both kinds of attempt as unconfirmed; the next attempt tells them apart
+        unanswered = {name: Silence(times[0], times[-1]) for name, times in unconfirmed.items()}
     return Delivery(
         alert,
         set(map(entries.parse_text, progress["receipts"])),
-        {name: list(map(entries.parse_time, times)) for name, times in progress["unconfirmed"].items() if times},
+        unconfirmed,
         tuple(map(entries.parse_text, progress["missing"])),
         bool(progress["is_refused"]),
         entries.parse_time(progress["tried"]),
+        unanswered,
     )
 
 

@@ -5,10 +5,13 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from comun import files, secrets
 from comun.alerts import channels
+from comun.alerts.delivery import RecipientHistory, is_pager
+from comun.alerts.outlet import FileBacklog, name_backlog_file
 from comun.alerts.refusal import LONGEST_DETAIL
 from comun.alerts.stoppage import Stoppage, build_alert
 from comun.alerts.wording import FAILED_START
@@ -34,15 +37,21 @@ def alert_failed_start(
     """Send the alert, unless the watchdog's `state_file` has it already or another suite is doing the monitoring."""
     now = time.time()
     earlier_code, since = _read_interruption(state_file) or ("", now)
-    if earlier_code == FAILED_START or _is_suite_running():
+    if _is_suite_running():
         return
     deliveries = _find_usable_channels()  # also registers their secrets
+    backlogs = {name: _load_backlog(state_file, name, deliver) for name, deliver in deliveries.items()}
+    if earlier_code == FAILED_START:
+        for name, backlog in backlogs.items():
+            _retry_unanswered(name, deliveries[name], backlog, say)
+        return
     detail = clean(secrets.mask(" ".join(cause.splitlines())), LONGEST_DETAIL)
     stoppage = Stoppage(FAILED_START, detail, since, now)
     alert = build_alert(stoppage)
 
     def deliver(name: str) -> bool | None:
-        return channels.deliver_with_retries(name, deliveries[name], alert, attempts=attempts, report=say)
+        defer = partial(backlogs[name].settle, is_finished=False)
+        return channels.deliver_with_retries(name, deliveries[name], alert, attempts=attempts, report=say, defer=defer)
 
     with ThreadPoolExecutor() as pool:
         results = list(pool.map(deliver, deliveries))
@@ -61,6 +70,35 @@ def alert_failed_start(
             )
         )
         sleep(UNRECORDED_PAUSE)
+
+
+def _load_backlog(state_file: Path, name: str, deliver: channels.Deliver) -> FileBacklog:
+    backlog = FileBacklog(name_backlog_file(state_file, name), per_incident=is_pager(deliver))
+    backlog.load()
+    return backlog
+
+
+def _retry_unanswered(name: str, deliver: channels.Deliver, backlog: FileBacklog, say: Callable[[str], object]) -> None:
+    """Try again each alert that got no reply, if its pause is over. In a crash loop, no watchdog runs to do it."""
+    for delivery in backlog.list_deferred():
+        now = time.time()
+        silences = delivery.unanswered
+        history = RecipientHistory(silent_since={recipient: silence.since for recipient, silence in silences.items()})
+        if delivery.measure_unanswered_rest(now, history):
+            continue
+        try:
+            delivery.attempt(deliver, now, history)
+        except channels.FAILURES as exc:
+            say(f"alert channel={name} attempt=deferred failed={channels.describe(exc)}")
+            # A refused connection, for example, does not end the silence.
+            delivery.unanswered = {
+                recipient: history.extend_silence(recipient, now)
+                for recipient in delivery.missing
+                if recipient in silences
+            }
+            backlog.settle(delivery, is_finished=False)
+        else:
+            backlog.settle(delivery, is_finished=True)
 
 
 def _read_interruption(state_file: Path) -> tuple[str, float] | None:

@@ -22,7 +22,8 @@ _RETRY_STATUSES = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.CONFLICT, HTTPStatus.T
 class FailureKind(Enum):
     TRANSIENT = auto()  # the alert did not arrive, and the next attempt may work
     REFUSED = auto()  # it will not arrive until somebody mends the channel
-    UNCONFIRMED = auto()  # it may have arrived, so the next attempt may be a copy
+    UNANSWERED = auto()  # it was sent and no reply came, so the next attempt may be a copy
+    UNCONFIRMED = auto()  # the reply does not say who has it, so the next attempt may be a copy for several people
 
 
 class DeliveryFailed(OSError):
@@ -64,7 +65,7 @@ def classify_failure(failure: Exception) -> FailureKind:
     if (response := getattr(failure, "response", None)) is not None:
         return classify_status(response.status_code)
     is_unanswered = any(map(_is_missing_reply, _list_causes(failure)))
-    return FailureKind.UNCONFIRMED if is_unanswered else FailureKind.TRANSIENT
+    return FailureKind.UNANSWERED if is_unanswered else FailureKind.TRANSIENT
 
 
 def classify_status(status: int) -> FailureKind:

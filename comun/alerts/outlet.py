@@ -19,6 +19,11 @@ from comun.store.retry import Loop
 TICK = 0.5  # seconds between polls while alerts are undelivered
 
 
+def name_backlog_file(state_file: Path, channel: str) -> Path:
+    """Return where a channel's undelivered alerts are kept, beside the watchdog's `state_file`."""
+    return state_file.with_suffix(f".{channel}.pending")
+
+
 class FileBacklog:
     """A `Backlog` in memory, with a copy in a file for the next start. Thread-safe; it works on a full disk too."""
 

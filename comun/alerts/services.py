@@ -1,8 +1,10 @@
 """Send alerts to chat, push and mail services through Apprise (https://appriseit.com/services)."""
 
+import gc
 import hashlib
 import re
 import smtplib
+import time
 from collections.abc import Callable, Collection, Mapping
 from http import HTTPStatus
 from typing import Any
@@ -11,7 +13,16 @@ from urllib.parse import unquote
 import apprise
 from apprise.plugins.email import NotifyEmail
 
-from comun.alerts.failures import DeliveryFailed, FailureKind, Miss, RecipientsFailed, classify_failure, classify_status
+from comun.alerts.failures import (
+    FAILURES,
+    DeliveryFailed,
+    FailureKind,
+    Miss,
+    RecipientsFailed,
+    classify_failure,
+    classify_status,
+    read_retry_after,
+)
 from comun.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
 from comun.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
 from comun.alerts.wording import build_message, describe_alert
@@ -23,6 +34,7 @@ from comun.text import clean
 
 TIMEOUT = 60.0  # seconds for each recipient, in case a server outlasts Apprise's shorter limits on each read
 PAGER_TIMEOUT = 10.0  # seconds for a request that does not go through Apprise
+PLUGIN_LIFETIME = 600.0  # seconds; a new plugin may log in, and a Matrix homeserver allows few logins in a row
 _PUBLIC_RECIPIENTS = ("NotifySlack", "NotifyTelegram")  # elsewhere, a topic or a device's token may be the credential
 _MAIL_OR_PHONE = re.compile(r"[^@\s]+@[^@\s]+\.\w+|\+\d{7,15}")
 
@@ -30,13 +42,13 @@ _MAIL_OR_PHONE = re.compile(r"[^@\s]+@[^@\s]+\.\w+|\+\d{7,15}")
 class Service:
     """One Apprise URL. `name` identifies it in logs and in the store without revealing it."""
 
-    def __init__(self, url: str, position: int) -> None:
+    def __init__(self, url: str, position: int, *, plugin_lifetime: float = PLUGIN_LIFETIME) -> None:
         """Raises ConfigurationError, which names the URL by its `position` in the setting."""
         scheme, _separator, rest = url.partition("://")
-        asset = apprise.AppriseAsset(app_id="Monitor", async_mode=False, service_timeout=0)
-        self._apprise = apprise.Apprise(asset=asset)
-        service = apprise.Apprise.instantiate(url, asset=asset)
-        if service is None or not self._apprise.add(service):
+        self._url = url
+        self._plugin_lifetime = plugin_lifetime
+        self._plugin_expiry = 0.0  # monotonic seconds
+        if not self._load_plugin():
             message = _(
                 "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
                 "formato: https://appriseit.com/services. Para un webhook propio, use ALERT_WEBHOOK",
@@ -46,13 +58,7 @@ class Service:
             raise ConfigurationError(add_login_hint(message, url))
         self.name = f"{scheme.lower()}-{hashlib.sha256(url.encode()).hexdigest()[:8]}"
         self._secrets = {part for text in (rest, unquote(rest)) for part in re.split(r"[/:@?&=,#]", text)}
-        self._pager = Pager(service, url) if type(service).__name__ in KEY_ATTRIBUTES else None
         self.is_pager = self._pager is not None
-        self._url = url
-        self._plugin: Any = service
-        track_recipients(service)
-        if isinstance(service, NotifyEmail):
-            _address_copies_separately(service)
 
     def __call__(self, alert: Mapping[str, Any]) -> None:
         """Send an alert to all recipients. Raises RecipientsFailed or requests' error."""
@@ -79,6 +85,51 @@ class Service:
         checkpoint: Callable[[], None] | None = None,
     ) -> None:
         """Send what has no receipt, except to the `resting` recipients, and add the new receipts."""
+        if time.monotonic() >= self._plugin_expiry:
+            self._replace_plugin()
+        try:
+            self._send_alert(alert, receipts, resting, timeout, checkpoint=checkpoint)
+        except FAILURES as exc:
+            is_rate_limited = read_retry_after(exc, time.time()) > 0  # the plugin remembers for how long
+            if not receipts and not is_rate_limited:
+                self._plugin_expiry = time.monotonic()
+            raise
+
+    def _load_plugin(self) -> bool:
+        """Make a new plugin for the URL. Return whether Apprise accepts it."""
+        asset = apprise.AppriseAsset(app_id="Monitor", async_mode=False, service_timeout=0)
+        notifier = apprise.Apprise(asset=asset)
+        plugin = apprise.Apprise.instantiate(self._url, asset=asset)
+        if plugin is None or not notifier.add(plugin):
+            return False
+        track_recipients(plugin)
+        if isinstance(plugin, NotifyEmail):
+            _address_copies_separately(plugin)
+        self._apprise = notifier
+        self._plugin: Any = plugin
+        self._pager = Pager(plugin, self._url) if type(plugin).__name__ in KEY_ATTRIBUTES else None
+        self._plugin_expiry = time.monotonic() + self._plugin_lifetime
+        return True
+
+    def _replace_plugin(self) -> None:
+        """Forget what the plugin has learnt, such as a session's token, a connection or the rooms that a bot is in.
+
+        Many plugins keep those for ever, and would go on using a token that the server has revoked.
+        """
+        logs_out_when_deleted = hasattr(self._plugin, "__del__")
+        self._load_plugin()
+        if logs_out_when_deleted:
+            gc.collect()  # or that request would hold up whichever thread next runs the collector
+
+    def _send_alert(
+        self,
+        alert: Mapping[str, Any],
+        receipts: set[str],
+        resting: Collection[str],
+        timeout: float | None,
+        *,
+        checkpoint: Callable[[], None] | None,
+    ) -> None:
         if self._pager is None:
             self._send_message(alert, _choose_type(alert), receipts, resting, timeout, checkpoint=checkpoint)
             return
@@ -108,7 +159,7 @@ class Service:
                 break
             is_abandoned = status is apprise.AppriseResultStatus.TIMEOUT
             if is_abandoned:
-                tracker.active.error = DeliveryFailed(status.name, kind=FailureKind.UNCONFIRMED)
+                tracker.active.error = DeliveryFailed(status.name, kind=FailureKind.UNANSWERED)
             first, *others = tracker.list_failed()
             tried = [recipient for recipient in others if not _was_cut_off(recipient)]
             failed |= {recipient.id: recipient for recipient in (first, *tried)}

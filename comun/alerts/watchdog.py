@@ -25,7 +25,7 @@ from urllib.parse import unquote, urlsplit
 
 from comun import files, store
 from comun.alerts import channels
-from comun.alerts.outlet import Outlet
+from comun.alerts.outlet import Outlet, name_backlog_file
 from comun.alerts.refusal import RefusalJudge
 from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
 from comun.alerts.wording import FAILED_START, STOPPAGES
@@ -69,7 +69,7 @@ class Watchdog:
         self._name = f"{socket.gethostname()}:{state_file}" if state_file and is_supervisor else uuid.uuid4().hex
         self._say: Callable[[str], object] = partial(log.warning, "%s")
         self._outlets = [
-            Outlet(name, deliver, self._client, state_file and _name_backlog(state_file, name), self._report)
+            Outlet(name, deliver, self._client, state_file and name_backlog_file(state_file, name), self._report)
             for name, deliver in deliveries.items()
         ]
         self._informed: list[str] | None = None  # the channels that have every alert, as last saved
@@ -220,9 +220,9 @@ class Watchdog:
         """Delete the alerts of channels that are gone. If one came back, they would be out of date."""
         if self._state_file is None:
             return
-        kept = {_name_backlog(self._state_file, outlet.name) for outlet in self._outlets}
+        kept = {name_backlog_file(self._state_file, outlet.name) for outlet in self._outlets}
         with suppress(OSError):
-            for file in set(self._state_file.parent.glob(_name_backlog(self._state_file, "*").name)) - kept:
+            for file in set(self._state_file.parent.glob(name_backlog_file(self._state_file, "*").name)) - kept:
                 file.unlink()
 
     def _report(self, message: str) -> None:
@@ -243,10 +243,6 @@ def make_worker_watchdog(settings: Settings, check_broker: Callable[[], object])
     refusals = RefusalJudge(settings.var_dir / f"refusal-{name}")
     deliveries = channels.channels(settings)
     return Watchdog(settings, deliveries, check_broker, settings.var_dir / name, is_supervisor=False, refusals=refusals)
-
-
-def _name_backlog(state_file: Path, channel: str) -> Path:
-    return state_file.with_suffix(f".{channel}.pending")
 
 
 def ping(url: str) -> str:

@@ -6,7 +6,7 @@ import re
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from email import message_from_bytes, policy
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl, unquote, urlsplit
 
 import requests
 from aiosmtpd.controller import Controller
@@ -28,6 +28,16 @@ SMTP_REPLIES = {"gone": "550 No such user", "busy": "451 Try later", "limited": 
 HTTP_STATUSES = {"gone": 410, "busy": 503, "limited": 429}
 
 
+class Homeserver:
+    """What a Matrix server knows of its only user."""
+
+    def __init__(self):
+        self.tokens = {"SECRETtoken"}
+        self.logins = 0
+        self.joined_rooms = []
+        self.transactions = set()
+
+
 class Inboxes:
     """What each recipient has received. It is also the mail server's handler."""
 
@@ -37,6 +47,7 @@ class Inboxes:
         self.texts = defaultdict(list)
         self.attempts = Counter()
         self.mails = []
+        self.homeserver = Homeserver()
         self.smtp_port = free_port()
         self.mail_url = f"mailto://127.0.0.1:{self.smtp_port}"
 
@@ -64,11 +75,43 @@ class Inboxes:
 
 class ChatHandler(stub.Handler):
     def do_POST(self):
-        inboxes = self.server.inboxes
-        text = self.rfile.read(int(self.headers["Content-Length"])).decode()
+        text = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
+        if self.path.startswith("/_matrix/"):
+            self._serve_matrix(text)
+            return
         fields = json.loads(text) if text.startswith("{") else dict(parse_qsl(text))
         named = [str(fields[name]) for name in ("chat_id", "channel", "topic", "To") if name in fields]
-        recipients = fields.get("recipients") or named or ["hook"]
+        self._receive(text, fields.get("recipients") or named or ["hook"])
+
+    do_GET = do_PUT = do_POST
+
+    def _serve_matrix(self, text):
+        inboxes = self.server.inboxes
+        homeserver = inboxes.homeserver
+        action, *arguments = map(unquote, urlsplit(self.path).path.split("/")[4:])
+        token = self.headers.get("Authorization", "").removeprefix("Bearer ")
+        if action == "login":
+            homeserver.logins += 1
+            token = f"SECRET{homeserver.logins}"
+            homeserver.tokens.add(token)
+            self.answer(200, {"access_token": token, "user_id": "@bot:example.org"})
+        elif token not in homeserver.tokens:
+            self.answer(401, {"errcode": "M_UNKNOWN_TOKEN"})
+        elif action == "rooms":
+            room, *_event_type, transaction = arguments
+            if (token, room, transaction) in homeserver.transactions:  # taken for a retransmission
+                self.answer(200, {"event_id": "$1"})
+                return
+            if not inboxes.faults.get(room):
+                homeserver.transactions.add((token, room, transaction))
+            self._receive(text, [room])
+        elif action == "join":
+            self.answer(200, {"room_id": arguments[0]})
+        else:
+            self.answer(200, {"user_id": "@bot:example.org", "joined_rooms": homeserver.joined_rooms})
+
+    def _receive(self, text, recipients):
+        inboxes = self.server.inboxes
         faults = [inboxes.find_fault(recipient, text) for recipient in recipients]
         for recipient, fault in zip(recipients, faults, strict=True):
             inboxes.attempts[recipient] += 1

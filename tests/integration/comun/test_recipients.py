@@ -3,6 +3,7 @@
 import json
 import os
 import random
+import time
 from collections import Counter
 from copy import deepcopy
 
@@ -12,15 +13,17 @@ from click.testing import CliRunner
 from comun import store
 from comun.alerts.failed_start import alert_failed_start
 from comun.alerts.health import read_failures
+from comun.alerts.services import Service
 from comun.alerts.stoppage import Stoppage, build_alert
 from comun.config.settings import Settings
 from experimento.cli import send_alert
 from experimento.exits import Exit
-from tests.support.inboxes import ChatHandler, Sender, make_alert, serving_inboxes
+from tests.support.inboxes import HTTP_STATUSES, ChatHandler, Sender, make_alert, serving_inboxes
 from tests.support.seeds import read_seeds
 
 HOUR = 3_600
-MOST_COPIES = 6  # for a recipient who takes an alert without confirming it
+MOST_COPIES = 6  # if the reply does not say who has the alert
+ROOMS = ("!dev:example.org", "!ops:example.org", "!web:example.org")
 MAILS = ("a@example.com", "b@example.com", "c@example.com")
 PHONES = ("+15551230001", "+15551230002", "+15551230003")
 SERVICES = {  # the URL, and its recipients
@@ -34,6 +37,7 @@ SERVICES = {  # the URL, and its recipients
     "ntfy": ("ntfy://127.0.0.1/{0}/{1}/{2}?mode=private", ("SECRETm", "SECRETz", "SECRETa")),
     "twilio": (f"twilio://AC{'a' * 32}:SECRET@15551239999/{{0}}/{{1}}/{{2}}", PHONES),
     "signal": ("signal://127.0.0.1/15551239999/{0}/{1}/{2}", PHONES),
+    "matrix": ("matrix://SECRETtoken@127.0.0.1/{0}/{1}/{2}", ROOMS),
 }
 HOOKS = [{"alert_webhook": "http://127.0.0.1/hook"}, {"alert_urls": f"discord://{'1' * 18}/{'SECRET' * 11}"}]
 
@@ -62,7 +66,7 @@ def test_a_failing_recipient_is_named_and_costs_the_others_nothing(broker_url, i
     sender.wait(60, step=30)
     problem = read_failures(sender.client)[sender.name].describe()
     assert "solo en parte" in problem
-    assert f": {'#2' if service == 'ntfy' else failing}: " in problem
+    assert f": {'#2' if service in ('ntfy', 'matrix') else failing}: " in problem
     assert "SECRET" not in f"{problem}{sender.log}{sender.client.hgetall(store.DEFERRED_ALERTS + sender.name)}"
 
     inboxes.faults.clear()
@@ -197,22 +201,123 @@ def test_a_rate_limit_with_the_services_own_code_is_respected(broker_url, inboxe
 @pytest.mark.parametrize(
     ("settings", "faults", "reader"),
     [
-        (HOOKS[0], {"hook": "silent"}, "hook"),
-        (HOOKS[1], {"hook": "silent"}, "hook"),
-        ({"alert_urls": "json://127.0.0.1/hook?rto=0.05"}, {"hook": "hanging"}, "hook"),
+        (HOOKS[0], {"hook": "ambiguous"}, "hook"),
+        (HOOKS[1], {"hook": "ambiguous"}, "hook"),
         # one request for all, and one error
         ({"alert_urls": SERVICES["signal"][0].format(*PHONES) + "?batch=yes"}, {PHONES[1]: "gone"}, PHONES[0]),
     ],
 )
-def test_attempts_that_may_have_arrived_are_limited(broker_url, inboxes, settings, faults, reader):
+def test_a_reply_that_hides_who_has_the_alert_limits_the_copies(
+    broker_url, inboxes, monkeypatch, *, settings, faults, reader
+):
+    monkeypatch.setitem(HTTP_STATUSES, "ambiguous", 424)
     inboxes.faults |= faults
     sender = Sender(broker_url, **settings)
     sender.send(make_alert(1))
     for _day in range(3):
         sender.wait(24 * HOUR, step=HOUR)
         sender.restart()
-    assert len(sender.log) == MOST_COPIES - 1  # the last is kept until the channel works
-    assert len(inboxes.texts[reader]) < MOST_COPIES
+    assert inboxes.attempts[reader] == MOST_COPIES - 1  # the last is kept until the channel works
+
+    inboxes.faults.clear()
+    sender.send(make_alert(2, "db"))
+    assert inboxes.list_numbers(reader)[-2:] == [2, 1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "fault"),
+    [(HOOKS[0], "silent"), (HOOKS[1], "silent"), ({"alert_urls": "json://127.0.0.1/hook?rto=0.02"}, "hanging")],
+)
+def test_a_recipient_who_never_replies_is_tried_36_times_on_the_first_day(broker_url, inboxes, settings, fault):
+    inboxes.faults["hook"] = fault
+    sender = Sender(broker_url, **settings)
+    sender.send(make_alert(1))
+    sender.wait(HOUR, step=15)
+    sender.restart()
+    sender.wait(23 * HOUR, step=150)
+    assert len(sender.log) == 36
+    sender.wait(24 * HOUR, step=HOUR)
+    assert len(sender.log) == 36 + 24
+
+
+@pytest.mark.parametrize("minutes", [1, 6, 68, 600])
+def test_a_mended_webhook_gets_the_recovery_within_half_of_its_outage(broker_url, inboxes, minutes):
+    inboxes.faults["hook"] = "losing"
+    sender = Sender(broker_url, **HOOKS[0])
+    sender.send(make_alert(1, status="available"))
+    sender.wait(minutes * 60, step=30)
+    inboxes.faults.clear()
+    sender.wait(min(minutes * 30, HOUR), step=30)
+    assert inboxes.list_numbers("hook") == [1]
+
+
+@pytest.mark.parametrize("target", ["api", "db"])  # the new alert replaces the first, or joins it
+def test_a_new_alert_is_tried_at_once_and_keeps_the_long_pause(broker_url, inboxes, target):
+    inboxes.faults["hook"] = "silent"
+    sender = Sender(broker_url, **HOOKS[0])
+    sender.send(make_alert(1))
+    sender.wait(3 * HOUR, step=300)
+    sender.restart()
+    sender.send(make_alert(2, target))
+    sender.wait(HOUR - 60, step=60)
+    assert inboxes.list_numbers("hook").count(2) == 1
+    sender.wait(60)
+    assert inboxes.list_numbers("hook").count(2) == 2
+
+
+def test_a_confirmed_alert_makes_the_next_pause_short_again(broker_url, inboxes):
+    inboxes.faults["hook"] = "losing"
+    sender = Sender(broker_url, **HOOKS[0])
+    sender.send(make_alert(1))
+    sender.wait(3 * HOUR, step=300)
+    inboxes.faults.clear()
+    sender.send(make_alert(2))
+    inboxes.faults["hook"] = "losing"
+    sender.send(make_alert(3))
+    inboxes.faults.clear()
+    sender.wait(30)
+    assert inboxes.list_numbers("hook") == [2, 3]
+
+
+def test_a_dead_address_does_not_slow_the_retry_of_a_silent_one(broker_url, inboxes):
+    sender = Sender(broker_url, alert_urls=make_url("twilio", inboxes))
+    inboxes.faults |= {PHONES[0]: "gone", PHONES[1]: "losing"}
+    sender.send(make_alert(1))
+    sender.wait(1_500, step=5)
+    assert inboxes.attempts[PHONES[1]] == 10  # at 0, 30, 60, 90, 135, … and 1,050 s
+
+
+def test_a_stored_alert_that_the_last_release_gave_up_is_delivered(broker_url, inboxes):
+    sender = Sender(broker_url, **HOOKS[0])
+    inboxes.faults["hook"] = "losing"
+    sender.send(make_alert(1))
+    key = store.DEFERRED_ALERTS + sender.name
+    stored = json.loads(sender.client.hget(key, "api"))
+    (recipient,) = stored["progress"].pop("unanswered")
+    stored["progress"]["unconfirmed"] = {recipient: [sender.now - 9_000 + time for time in (0, 1, 31, 331, 3_931)]}
+    sender.client.hset(key, "api", json.dumps(stored))
+    inboxes.faults.clear()
+    sender.restart()
+    sender.wait(1)
+    assert inboxes.list_numbers("hook") == [1]
+
+
+def test_a_revoked_session_is_replaced_and_a_working_one_is_kept(broker_url, inboxes):
+    sender = Sender(broker_url, alert_urls=f"matrix://bot:SECRET@127.0.0.1/{ROOMS[0]}")
+    sender.send(make_alert(1), make_alert(2))
+    inboxes.homeserver.tokens.clear()
+    sender.send(make_alert(3))
+    sender.wait(1)
+    assert inboxes.list_numbers(ROOMS[0]) == [1, 2, 3]
+    assert inboxes.homeserver.logins == 2
+
+
+def test_a_room_that_the_bot_joins_later_gets_alerts(inboxes):
+    send = Service("matrix://bot:SECRET@127.0.0.1", 1, plugin_lifetime=0)
+    for number, room in enumerate(ROOMS):
+        inboxes.homeserver.joined_rooms.append(room)
+        send(make_alert(number))
+    assert list(map(inboxes.list_numbers, ROOMS)) == [[0, 1, 2], [1, 2], [2]]
 
 
 def test_a_new_webhook_gets_what_the_old_one_never_confirmed(broker_url, inboxes):
@@ -264,6 +369,18 @@ def test_a_crash_loop_alerts_each_working_recipient_once(inboxes, monkeypatch, t
     assert list(map(inboxes.list_numbers, MAILS)) == [[1], [], [1]]
 
 
+def test_a_crash_loop_repeats_an_unanswered_alert_until_it_is_confirmed(inboxes, monkeypatch, tmp_path):
+    monkeypatch.setenv("VAR_DIR", str(tmp_path))
+    monkeypatch.setenv("ALERT_WEBHOOK", HOOKS[0]["alert_webhook"])
+    first_start = time.time()
+    for second in range(0, 200, 5):
+        monkeypatch.setattr(time, "time", lambda second=second: first_start + second)
+        inboxes.faults["hook"] = "losing" if second < 100 else None
+        alert_failed_start(tmp_path / "state", "serial1x", print)
+    assert inboxes.attempts["hook"] == 5  # at 0, 30, 60, 90 and 135 s
+    assert inboxes.list_numbers("hook") == [1]
+
+
 def test_the_test_command_names_the_failing_recipient(inboxes):
     inboxes.faults[MAILS[1]] = "gone"
     result = CliRunner().invoke(send_alert.command, env={"ALERT_URLS": make_url("cc", inboxes)}, standalone_mode=False)
@@ -272,19 +389,20 @@ def test_the_test_command_names_the_failing_recipient(inboxes):
     assert [len(inboxes.texts[address]) for address in MAILS] == [1, 0, 1]
 
 
-@pytest.mark.parametrize("seed", read_seeds("0-9"))
-def test_under_any_faults_copies_are_bounded_and_the_last_state_arrives(broker_url, inboxes, tmp_path, seed):
+@pytest.mark.parametrize("seed", read_seeds("0-10"))
+def test_under_any_faults_copies_and_delays_are_bounded(broker_url, inboxes, tmp_path, seed):
     rng = random.Random(seed)
     service = list(SERVICES)[seed % len(SERVICES)]
     recipients = SERVICES[service][1]
     sender = Sender(broker_url, rng.choice([None, tmp_path / "pending"]), alert_urls=make_url(service, inboxes))
     unreliable = rng.sample(recipients, rng.choice([1, 2, 3]))
+    start = sender.now
     ever_silent = set()
     sent = {"api": [], "db": [], "web": []}  # the numbers of each target's alerts
     for number in range(20):
         for recipient in unreliable:
             if rng.random() < 0.3:
-                inboxes.faults[recipient] = rng.choice([None, "gone", "gone", "busy", "limited", "silent"])
+                inboxes.faults[recipient] = rng.choice([None, "gone", "gone", "busy", "limited", "silent", "losing"])
         ever_silent |= {recipient for recipient, fault in inboxes.faults.items() if fault == "silent"}
         target = rng.choice(list(sent))
         sent[target].append(number)
@@ -297,11 +415,35 @@ def test_under_any_faults_copies_are_bounded_and_the_last_state_arrives(broker_u
         sender.wait(step * rng.randrange(4), step)
 
     inboxes.faults.clear()
-    sender.wait(2 * HOUR, step=300)
+    sender.wait(HOUR, step=300)  # the longest pause of any kind
+    most_copies = 15 + (sender.now - start) / HOUR  # the pause has grown to an hour after fifteen
     for recipient in recipients:
         received = inboxes.list_numbers(recipient)
-        assert max(Counter(received).values()) <= (MOST_COPIES if recipient in ever_silent else 1)
+        assert max(Counter(received).values()) <= (most_copies if recipient in ever_silent else 1)
         for numbers in sent.values():
             own = [number for number in received if number in numbers]
             assert own == sorted(own)
             assert own[-1:] == numbers[-1:]
+
+
+@pytest.mark.parametrize("seed", read_seeds("0-10"))
+def test_a_mended_recipient_catches_up_within_half_of_their_silence(broker_url, inboxes, tmp_path, seed):
+    rng = random.Random(seed)
+    service = list(SERVICES)[seed % len(SERVICES)]
+    silent, other, _working = rng.sample(SERVICES[service][1], 3)
+    sender = Sender(broker_url, rng.choice([None, tmp_path / "pending"]), alert_urls=make_url(service, inboxes))
+    inboxes.faults |= {silent: "losing", other: rng.choice([None, "gone"])}
+    start = sender.now
+    latest = {}  # the number of each target's last alert
+    for number in range(rng.randint(1, 4)):
+        target = rng.choice(["api", "db"])
+        latest[target] = number
+        sender.send(make_alert(number, target))
+        if rng.random() < 0.3:
+            sender.restart()
+        sender.wait(rng.choice([0, 30, 120, 600]), step=10)
+
+    del inboxes.faults[silent]
+    pause = max(30, int(sender.now - start) // 2)
+    sender.wait(pause + 30, step=5)  # alerts that fail alike take turns, up to 30 s apart
+    assert sorted(inboxes.list_numbers(silent)) == sorted(latest.values())
