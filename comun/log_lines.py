@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -11,6 +12,7 @@ from comun.text import SHOWN, clean, clean_lines
 
 NEXT_LINE = "\n    "  # indent continuation lines, so that they cannot pass for new records
 LONGEST_TRACE = 16_384  # characters kept from the end of a traceback, where the error is
+_STYLED_LINE = re.compile(r"^(?:\x1b\[\d+m)+(.*)\x1b\[0m$", re.MULTILINE)
 
 
 class CleanMessage(str):
@@ -36,8 +38,13 @@ class CleanRecord(logging.LogRecord):
     def getMessage(self) -> str:
         """Return the escaped message, with continuation lines indented."""
         message = str(self.msg)
-        if self.args:
-            message %= _escape_args(self.args)
+        args = self.args
+        # Werkzeug colours whole lines. It escapes the control characters of a request line before it does so.
+        if self.name == "werkzeug" and isinstance(args, tuple):
+            message = _remove_style(message)
+            args = tuple(_remove_style(arg) if isinstance(arg, str) else arg for arg in args)
+        if args:
+            message %= _escape_args(args)
         is_clean = isinstance(self.msg, CleanMessage) and not self.args
         return (message if is_clean else clean_lines(message)).replace("\n", NEXT_LINE)
 
@@ -95,6 +102,10 @@ class _Escaped:
 def install_record_factory() -> None:
     """Install `CleanRecord` as this process's log record factory."""
     logging.setLogRecordFactory(CleanRecord)
+
+
+def _remove_style(text: str) -> str:
+    return _STYLED_LINE.sub(r"\1", text)
 
 
 def _escape_args(args: tuple[Any, ...] | Mapping[str, Any]) -> Any:

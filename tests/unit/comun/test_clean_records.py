@@ -2,11 +2,15 @@
 
 import json
 import logging
+import socket
 from collections.abc import Iterator
+from contextlib import closing
 from io import StringIO
 
 import pytest
 from celery.utils.log import ColorFormatter
+from werkzeug.exceptions import NotFound
+from werkzeug.serving import make_server
 
 from comun.log_lines import LONGEST_TRACE, JsonLines, install_record_factory
 from comun.text import SHOWN
@@ -39,6 +43,24 @@ def test_an_argument_stays_on_its_line(log: logging.Logger, conversion: str) -> 
     assert written(log).startswith("[WARNING] id=")
     assert written(log).endswith(" n=3\n")
     assert written(log)[:-1].isprintable()
+
+
+def test_werkzeugs_colours_are_dropped_and_a_clients_are_escaped(log: logging.Logger, caplog) -> None:
+    caplog.set_level(logging.INFO, "werkzeug")
+    server = make_server("127.0.0.1", 0, NotFound())
+    server.log_startup()
+    with closing(server.socket), socket.create_connection(server.server_address) as client:
+        client.sendall(b"GET /\x1b[31mred\x1b[0m HTTP/1.0\r\n\r\n")
+        server.handle_request()
+    startup, request = caplog.messages
+    assert startup.startswith("WARNING: This is a development server")
+    assert "x1b" not in startup
+    assert request.endswith(r'] "GET /\x1b[31mred\x1b[0m HTTP/1.0" 404 -')
+
+
+def test_the_colours_in_another_loggers_argument_are_escaped(log: logging.Logger) -> None:
+    log.warning("%s", "\x1b[33mtext\x1b[0m")
+    assert written(log) == "[WARNING] \\x1b[33mtext\\x1b[0m\n"
 
 
 def test_an_argument_of_any_kind_can_be_shown(log: logging.Logger) -> None:
