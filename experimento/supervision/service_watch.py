@@ -2,11 +2,10 @@
 
 from collections.abc import Iterable
 
-import psutil
-
 from comun.store.service_states import ServiceReport, ServiceState
 from experimento.output.terminal import shorten_path
 from experimento.supervision.child import Child
+from experimento.supervision.paused import is_paused
 from experimento.supervision.running import Process
 
 
@@ -37,15 +36,8 @@ class ServiceWatch:
 
 
 def _read_state(child: Child, previous: ServiceState) -> ServiceState:
-    if child.pid and _is_paused(child.pid):
+    if child.pid and is_paused(child.pid):
         return ServiceState.PAUSED
     if child.ready.is_set():
         return ServiceState.READY
     return ServiceState.DOWN if previous is ServiceState.DOWN else ServiceState.STARTING
-
-
-def _is_paused(pid: int) -> bool:
-    try:
-        return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
-    except psutil.Error:
-        return False
