@@ -17,6 +17,7 @@ from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
+from comun.store.handshake import describe_refusal, is_protected_mode
 from comun.text import clean
 
 TIMEOUT = 10.0  # seconds for a connection or a reply
@@ -39,6 +40,8 @@ def translate_errors() -> Iterator[None]:
     except (AccessRefused, redis.exceptions.NoPermissionError) as exc:
         raise ConfigurationError(_("el broker rechaza el usuario o la contraseña, o faltan permisos")) from exc
     except redis.ResponseError as exc:
+        if is_protected_mode(exc):
+            raise ConfigurationError(describe_refusal(exc)) from exc
         raise ConfigurationError(_("el broker rechaza una orden: {why}", why=clean(str(exc), 200))) from exc
     except CLIENT_ERRORS as exc:
         why = reason(exc) if isinstance(exc, OSError) else type(exc).__name__

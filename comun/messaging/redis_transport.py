@@ -23,6 +23,7 @@ from comun.messages import QUEUES
 from comun.messaging import legacy_unacked, remote_control
 from comun.messaging.envelope import AS_IT_IS, MAX_ENTRY_SIZE, unwrap, wrap_refused
 from comun.messaging.interface import ENTRY_KEPT
+from comun.store.handshake import shake_hands
 from comun.store.script import Script
 from comun.store.sentinel import resolve_url
 
@@ -138,6 +139,9 @@ class Channel(redis.Channel):
     _next_tag = ""  # tag of the pending fetch, until its reply is read
     _has_more = False  # whether the last reply said that more messages wait
     _turn = 0  # round-robin offset of the first queue
+
+    def _connparams(self, asynchronous: bool = False) -> dict[str, Any]:
+        return {**super()._connparams(asynchronous), "redis_connect_func": shake_hands}
 
     def carry_tasks(self, _consumer: Any) -> set[str]:
         """Become the worker's task channel, and return the live set of unacknowledged tags.

@@ -15,6 +15,7 @@ from redis.retry import Retry
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
+from comun.store.handshake import HandshakeRefused, describe_refusal, is_unknown_database, shake_hands
 from comun.store.sentinel import SentinelLoginRefused, resolve_url
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
@@ -105,6 +106,7 @@ def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
         decode_responses=True,
         encoding_errors="backslashreplace",  # whatever bytes somebody wrote, reading them raises nothing
         retry=Retry(NoBackoff(), 1),
+        redis_connect_func=shake_hands,
     )
 
 
@@ -122,9 +124,11 @@ def translate_errors() -> Iterator[None]:
     except redis.ResponseError as exc:
         if code := counted(exc):
             raise StoreUnavailable(_("el broker no admite escrituras por ahora: {code}", code=code)) from exc
-        if "DB index is out of range" in str(exc):  # this error has no code of its own
-            raise StoreUnavailable(_("el broker no tiene ninguna base de datos con ese número")) from exc
+        if is_unknown_database(exc):  # in a client that kombu made
+            raise StoreUnavailable(describe_refusal(exc)) from exc
         raise
+    except HandshakeRefused as exc:
+        raise StoreUnavailable(exc.args[0]) from exc
     except _CONNECTION_ERRORS as exc:
         raise StoreUnavailable(_("el broker no responde: {why}", why=_describe_connection_error(exc))) from exc
 

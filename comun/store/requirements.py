@@ -17,6 +17,7 @@ from comun.i18n.language import _
 from comun.messages import QUEUES
 from comun.secrets import mask_url
 from comun.store import entries
+from comun.store.handshake import HandshakeRefused
 
 _KEY = "suite:probe"
 # Commands by their arguments; scripts need permission for the commands that they call, too.
@@ -111,10 +112,11 @@ def _find_refusals(connection: Any, calls: list[list[str]]) -> list[tuple[list[s
     """Return each refused call with the server's error."""
     try:
         connection.connect()
-    except redis.ResponseError as exc:
-        if "cluster" not in str(exc) and store.refusal(exc) != "NOPERM":
-            raise
-        return [(["SELECT"], exc)]
+    except HandshakeRefused as exc:
+        reply = exc.__cause__
+        if isinstance(reply, redis.ResponseError) and ("cluster" in str(reply) or store.refusal(reply) == "NOPERM"):
+            return [(["SELECT"], reply)]
+        raise
     for name in ("MULTI", "EXEC", "MULTI"):
         if errors := _send(connection, [[name]]):
             return errors  # outside a MULTI block the probes would run

@@ -12,6 +12,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from comun.config.addresses import SENTINELS
+from comun.store.handshake import HandshakeRefused, shake_hands
 
 PORT = 26_379
 TIMEOUT = 0.5  # timeout per sentinel, in seconds; short, since the others can answer too
@@ -62,6 +63,7 @@ class _Sentinels:
                     socket_timeout=TIMEOUT,
                     socket_connect_timeout=TIMEOUT,
                     retry=once,
+                    redis_connect_func=shake_hands,  # type: ignore[arg-type]  # it does get the connection
                     decode_responses=True,
                 )
                 for username, password in logins
@@ -73,19 +75,22 @@ class _Sentinels:
 
     def primary(self) -> tuple[str, int]:
         """Return the primary's host and port. Raises redis.ConnectionError."""
-        failure: type[redis.ConnectionError] = redis.ConnectionError
+        message = f"no sentinel names a primary {self._name!r}"
+        failure = redis.ConnectionError(message)
         for index in range(self._heard, self._heard + len(self._clients)):
             try:
                 address = self._query(self._clients[index % len(self._clients)])
             except redis.AuthenticationError:
-                failure = SentinelLoginRefused
+                failure = SentinelLoginRefused(message)
+            except HandshakeRefused as exc:
+                failure = HandshakeRefused(f"Sentinel: {exc}")
             except redis.RedisError:  # includes the reply of a server that is not a sentinel
                 continue
             else:
                 if address:
                     self._heard = index % len(self._clients)
                     return cast(tuple[str, int], address)
-        raise failure(f"no sentinel names a primary {self._name!r}")
+        raise failure
 
     def _query(self, clients: list[redis.Redis]) -> Any:
         """Ask one sentinel, with each login in turn while it refuses them."""

@@ -3,7 +3,6 @@
 import time
 from contextlib import suppress
 
-import psutil
 import redis
 
 from comun import store
@@ -14,11 +13,14 @@ from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.messages import Role
+from comun.secrets import mask_url
 from comun.store import entries, monitoring
+from comun.store.handshake import HandshakeRefused
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, storage, target_status
+from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error
 from experimento.supervision.table import build_process_table
@@ -45,7 +47,8 @@ def command(*, check: bool = False) -> Exit:
     processes = suite.processes | external_workers.list_external_processes(suite)
     api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))
     if suite.pid is None and not processes:
-        raise SuiteError("\n".join(api_problems)) if api_problems else make_not_running_error(settings)
+        causes = api_problems or _list_broker_refusals(suite)
+        raise SuiteError("\n".join(causes)) if causes else make_not_running_error(settings)
     probes = Probes(suite.store, suite.url, suite.broker_url)
     processes = {name: _confirm_ready(name, process, probes) for name, process in processes.items()}
     has_targets_file = bool(suite.receptor.get("TARGETS") or settings.targets)
@@ -73,14 +76,23 @@ def command(*, check: bool = False) -> Exit:
     return Exit.UNAVAILABLE if "given up" in states or (check and is_failing) else Exit.MET
 
 
+def _list_broker_refusals(suite: Running) -> list[str]:
+    """Return why the store turns this client away, if it does. A suite that uses it may well be running."""
+    try:
+        store.command(suite.store, "PING")
+    except StoreUnavailable as exc:
+        if isinstance(exc.__cause__, HandshakeRefused):
+            return [f"{mask_url(suite.store)}: {exc}"]
+    return []
+
+
 def _confirm_ready(name: str, process: Process, probes: Probes) -> Process:
     """Mark a ready process as unresponsive if it is suspended, or is a broker that does not answer."""
     if process.state != "ready":
         return process
     is_unresponsive = name == "broker" and not probes.broker_answers()
-    if process.created is not None:  # it is supervised, so its PID is this machine's
-        with suppress(psutil.Error):
-            is_unresponsive |= psutil.Process(process.pid).status() == psutil.STATUS_STOPPED
+    if process.pid and process.created is not None:  # it is supervised, so its PID is this machine's
+        is_unresponsive |= is_paused(process.pid)
     return process._replace(state="unresponsive") if is_unresponsive else process
 
 
