@@ -83,7 +83,7 @@ class Obstacle(IntEnum):
     def describe(self) -> str:
         """Return the reason in the current language."""
         if self is Obstacle.PARTLY_READ:
-            return _(self.text)
+            return _("{why}. Si debe terminar a tiempo, añada al destino: read_whole = true", why=_(self.text))
         return _("sin sonda: {why}", why=_(self.text))
 
 

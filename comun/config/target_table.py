@@ -58,7 +58,10 @@ LONGEST_TIMEOUT = 20.0  # seconds; below the default CHECK_DEADLINE
 _ACCEPTED = "accepted"  # the validation context of a supervisor's copy
 _COMMON = ("name", "interval", "failures", "successes", "objective")
 _OF_PROBES = ("url", "timeout", "max_latency")
-_OF_HTTP = ("method", "body", "headers", "status", "body_contains", "body_matches", "json", "external_redirects")
+_OF_HTTP = (
+    *("method", "body", "headers", "external_redirects"),
+    *("status", "body_contains", "body_matches", "json", "read_whole"),
+)
 _OF_HTTPS = ("certificate_valid_for",)
 _OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
 _OF_QUEUES = ("broker", "queue", "max_wait", "probe", "prefix", "transport_options", "ssl")
@@ -125,6 +128,7 @@ class TargetTable(_CheckedTable):
         tuple[tuple[tuple[str, ...], JsonValue], ...], parsed_by(lambda value: tuple(flatten_json(value, ())))
     ] = Field((), alias="json")
     external_redirects: Annotated[bool, parsed_by(quantities.boolean)] = False
+    read_whole: Annotated[bool, parsed_by(quantities.boolean)] = False
     certificate_valid_for: Annotated[float | None, parsed_by(parse_validity)] = None
     broker: Annotated[str, parsed_by(parse_broker)] = ""
     queue: Annotated[str, parsed_by(parse_text)] = "celery"
@@ -247,6 +251,7 @@ class TargetTable(_CheckedTable):
             self.json_values,
             self.max_latency,
             self.certificate_valid_for,
+            self.read_whole,
         )
         return Target(self.name, probe, INTERVAL, self.timeout or timeout, self.headers, conditions)
 

@@ -26,6 +26,7 @@ class Conditions:
     json: tuple[tuple[tuple[str, ...], JsonValue], ...] = ()  # (path, expected value); a step is a key or a list index
     max_latency: float | None = None  # seconds
     certificate_valid_for: float | None = None  # minimum seconds until the certificate expires
+    read_whole: bool = False  # the body must end within the timeout, whatever its type and size
 
 
 @dataclass(frozen=True, slots=True)

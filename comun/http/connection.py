@@ -74,6 +74,7 @@ class Connection:
         discard_after: int | None = None,
         timer: asyncio.Timeout | None = None,
         finishes_downloads: bool = False,
+        reads_whole: bool = False,
     ) -> None:
         """`omit` names headers that the client must not add by itself.
 
@@ -84,6 +85,7 @@ class Connection:
         timeout: a long body that is still arriving when it expires is returned as partial.
 
         If it `finishes_downloads`, it reads and discards the body beyond `limit`, except that of a live stream.
+        If it `reads_whole`, no body is left early: one that has not ended when the caller's time is up is a timeout.
         """
         self.limit = limit  # maximum body bytes to return
         self.reached = False  # set when a request has a connection; the caller resets it
@@ -93,8 +95,9 @@ class Connection:
         self.discarding_since: float | None = None  # monotonic seconds; when the latest body passed `discard_after`
         self._omit = omit
         self._discard_after = discard_after
-        self._timer = timer
+        self._timer = None if reads_whole else timer
         self._finishes_downloads = finishes_downloads
+        self._reads_whole = reads_whole
         self._watcher: ResetWatcher | None = None
         self._keeps_alive = keeps_alive
         self._destination = destination
@@ -169,7 +172,7 @@ class Connection:
         self.discarding_since = None
         try:
             await self._receive_body(response, body, progress, time_left)
-            if progress.size > self.limit and self._finishes_downloads and not is_live_stream(response.headers):
+            if progress.size > self.limit and self._must_finish(response):
                 while size := len(await response.content.readany()):
                     progress.record(size, time.monotonic())
         except asyncio.CancelledError:
@@ -182,6 +185,9 @@ class Connection:
             has_framing = "Content-Length" in response.headers or "Transfer-Encoding" in response.headers
             if not has_framing:
                 raise self._watcher.reset
+
+    def _must_finish(self, response: aiohttp.ClientResponse) -> bool:
+        return self._reads_whole or (self._finishes_downloads and not is_live_stream(response.headers))
 
     async def _receive_body(
         self, response: aiohttp.ClientResponse, body: bytearray, progress: BodyProgress, time_left: TimeLeft | None

@@ -13,6 +13,7 @@ from experimento.capacity.report import describe_outcome, format_load, format_p9
 from experimento.capacity.search import MAX_PROBES, Capacity, LoadProbe
 from experimento.exits import Exit
 from experimento.judgement.measures import compute_hop_medians, measure_run
+from experimento.judgement.wording import qualify_if_partly_read
 from experimento.output.terminal import Paint, echo, plain
 from experimento.reports.run_report import EXIT_COLOURS
 from experimento.runs import run_folder
@@ -83,7 +84,8 @@ class Prober:
         folder = self._folder / name
         folder.mkdir(files.OWN_DIRECTORY)
         result = run.carry_out(folder)
-        verdict = self._paint(describe_outcome(result), EXIT_COLOURS.get(result.exit, "yellow"))
+        outcome = qualify_if_partly_read(describe_outcome(result), result.summary)
+        verdict = self._paint(outcome, EXIT_COLOURS.get(result.exit, "yellow"))
         echo(f"  {verdict}: {_format_figures(result)}")
         if result.exit in (Exit.INTERRUPTED, Exit.BROKEN):
             raise SearchStopped(result.exit)

@@ -11,7 +11,14 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.capacity.scalability import MIN_LOADS, Scalability, fit_scalability
 from experimento.capacity.search import TOLERANCE, Capacity, LoadProbe, SearchEnd
 from experimento.exits import Exit
-from experimento.judgement.wording import HEADLINES, format_latency, get_stage_title
+from experimento.judgement.wording import (
+    HEADLINES,
+    count_partly_read,
+    explain_partly_read,
+    format_latency,
+    get_stage_title,
+    qualify_if_partly_read,
+)
 from experimento.output.document import (
     Answer,
     Document,
@@ -65,20 +72,9 @@ def describe_outcome(done: FinishedRun) -> str:
 
 def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ()) -> list[str]:
     """Return the sentences that summarize a search, finished or not."""
-    lines = []
-    if not found.probes:
-        lines.append(_("Capacidad: no se completó ninguna prueba."))
-    elif found.is_unknown or (done and all(run.exit is Exit.INCONCLUSIVE for run in done)):
-        lines.append(_("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige."))
-    elif found.proven is None:
-        lines.append(_("Capacidad: ninguna de las cargas probadas cumple los requisitos."))
-    elif found.refuted is None:
-        proven = format_load(by, found.proven)
-        lines.append(_("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven))
-    else:
-        proven = format_load(by, found.proven)
-        refuted = count(found.refuted)
-        lines.append(_("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=refuted))
+    lines = [_state_capacity(found, by, done)]
+    if partly_read := _count_partly_read(done):
+        lines.append(_("Aviso: {warning}", warning=explain_partly_read(partly_read)))
     if found.moved_from:
         lines.append(
             _(
@@ -104,6 +100,23 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
     return lines
 
 
+def _state_capacity(found: Capacity, by: str, done: Sequence[FinishedRun]) -> str:
+    if not found.probes:
+        return _("Capacidad: no se completó ninguna prueba.")
+    if found.is_unknown or (done and all(run.exit is Exit.INCONCLUSIVE for run in done)):
+        return _("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige.")
+    if found.proven is None:
+        return _("Capacidad: ninguna de las cargas probadas cumple los requisitos.")
+    proven = format_load(by, found.proven)
+    if found.refuted is None:
+        return _("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven)
+    return _("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=count(found.refuted))
+
+
+def _count_partly_read(done: Sequence[FinishedRun]) -> int:
+    return count_partly_read(*(run.summary for run in done))
+
+
 def build_report(done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> Document:
     """Return the answer of a search, its charts, and a row for each probe."""
     if found.proven:
@@ -115,6 +128,7 @@ def build_report(done: Sequence[FinishedRun], found: Capacity, law: Scalability 
     else:
         tone = Tone.BAD
         headline = _("Ninguna carga probada cumple")
+    headline = qualify_if_partly_read(headline, *(run.summary for run in done))
     axis = _("según los hilos a la vez") if by == "threads" else _("según las peticiones por segundo")
     bars = _(
         "Cada barra es una prueba: el intervalo del {sure} de la parte de las peticiones que lo cumple. Demuestra el "
@@ -264,6 +278,7 @@ def serialise_search(
         "moved_from": found.moved_from,
         "saturated_hop": found.saturated_hop,
         "generator_limited": found.generator_limited,
+        **({"partly_read": partly_read} if (partly_read := _count_partly_read(done)) else {}),
         "end": found.end,
         "likely": found.likely,
         "scalability": law and {name: getattr(law, name) for name in names},

@@ -39,7 +39,7 @@ from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats, read_workers
-from experimento.judgement.wording import explain_status_only
+from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
 from experimento.proof.observe.siblings import Siblings
@@ -150,6 +150,8 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
             yield from _follow_in_ledger(system, settings, record, wait)
         else:
             yield from _follow_in_application(system, settings, record, wait, published)
+    if record.partly_read:
+        yield None, _("Aviso: {warning}", warning=explain_partly_read(1))
     if system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"

@@ -23,6 +23,7 @@ from experimento.comparison.two_runs import Change, compare_two_runs, find_undec
 from experimento.exits import Exit
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import has_unknowns
+from experimento.judgement.wording import explain_partly_read
 from experimento.output.terminal import echo, make_painter, measure_width
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
@@ -139,6 +140,7 @@ def command(
         compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
     )
     is_cut = _warn_abandoned(all_runs)
+    _warn_partly_read(all_runs)
     folds = out is None and sys.stdout.isatty() and not shows_all
     formats = comparison_report.FORMATS | {"text": partial(comparison_report.render_text, folds=folds)}
     _write_report(formats, form, out, name_a, name_b, figures)
@@ -184,6 +186,11 @@ def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
         echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
     _warn_unknown(runs)
     return set(differences)
+
+
+def _warn_partly_read(runs: Sequence[Run]) -> None:
+    if partly_read := sum(bool(record.partly_read) for run in runs for record in run.records):
+        echo(_("Aviso: {warning}", warning=explain_partly_read(partly_read)), err=True)
 
 
 def _warn_abandoned(runs: Sequence[Run]) -> bool:

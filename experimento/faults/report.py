@@ -23,11 +23,13 @@ from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
+    count_partly_read,
     describe_served_counts,
     explain_assumption,
     format_sentences,
     format_setting,
     list_quotations,
+    qualify_if_partly_read,
 )
 from experimento.output import markdown
 from experimento.output.document import (
@@ -248,7 +250,9 @@ def _doubt_injection(summary: Summary) -> str:
 
 
 def _list_run_caveats(summary: Summary) -> list[str]:
-    return list_caveats(summary["run"]["plan"], summary["accounting"]) if "plan" in summary.get("run", ()) else []
+    if "plan" not in summary.get("run", ()):
+        return []
+    return list_caveats(summary["run"]["plan"], summary["accounting"], count_partly_read(summary))
 
 
 def _is_unconfirmed(fault_run: FaultRun) -> bool:
@@ -309,6 +313,10 @@ def describe_verdict(played: FaultRun) -> str:
         return why
     if code is not Exit.MET:
         return _("no cumple: {why}", why=why) if code is Exit.NOT_MET else _("no concluyente: {why}", why=why)
+    return qualify_if_partly_read(_describe_met(played, result), _get_summary(played))
+
+
+def _describe_met(played: FaultRun, result: FaultResult) -> str:
     if result.lost is None and not list_detection_lines(played):
         return _("cumple según el cliente; nadie dice qué fue de las peticiones aceptadas")
     if played.fault.excuse:
@@ -466,7 +474,7 @@ def _name_verdict(fault_runs: Sequence[FaultRun], code: Exit) -> str:
         return _("No se pudo inyectar o deshacer un fallo")
     if code is Exit.BROKEN:
         return capitalise_first(_name_accounting_problem(next(run for run in fault_runs if run.exit is code)))
-    return _(HEADLINES[code])
+    return qualify_if_partly_read(_(HEADLINES[code]), *map(_get_summary, fault_runs))
 
 
 def _describe_injection(fault_run: FaultRun) -> str:
@@ -575,10 +583,12 @@ def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = Non
 def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
     """Return a fault's result as a JSON object. Times are in microseconds."""
     result = played.result
+    partly_read = count_partly_read(_get_summary(played))
     return {
         "fault": played.fault.name,
         "verdict": STATES[played.exit],
         "exit": int(played.exit),
+        **({"partly_read": partly_read} if partly_read else {}),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
         **({"diagnoses": get_diagnoses(played)} if get_diagnoses(played) else {}),

@@ -113,6 +113,8 @@ def account_for_requests(run: Run) -> Requests:
     }
     if unjudged := sum(record.client_limit and record.outcome is RequestOutcome.UNKNOWN for record in run.records):
         requests["unjudged"] = unjudged
+    if partly_read := sum(bool(record.partly_read) for record in run.records):
+        requests["partly_read"] = partly_read
     return requests
 
 

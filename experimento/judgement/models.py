@@ -85,6 +85,7 @@ class Requests(Reasons):
     failed: int
     unknown: int
     unjudged: NotRequired[int]  # those of `unknown` that a client limit ended, and not the timeout
+    partly_read: NotRequired[int]  # those of `accepted` whose response the client left before its end
 
 
 class Share(TypedDict):

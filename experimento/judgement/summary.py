@@ -53,7 +53,7 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
-from experimento.judgement.wording import explain_status_only
+from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
@@ -147,6 +147,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     broken = accounting is not None and not accounting["clean"]
     # A gap in the evidence may hide an outage or look like one.
     has_gaps = gaps or count_unknown_outcomes(run, measures) or has_client_limited(run) or run.plan.get("abandoned")
+    outcomes = account_for_requests(run)
     summary: Summary = {
         "version": VERSION,
         "name": clean(run.name),
@@ -154,8 +155,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         "exit": int(Exit.BROKEN if broken else _EXITS[verdict]),
         "requirements": results,
         "gaps": gaps,
-        "run": _summarize_run(run, measures, accounting),
-        "requests": account_for_requests(run),
+        "run": _summarize_run(run, measures, accounting, outcomes.get("partly_read", 0)),
+        "requests": outcomes,
         "service": {
             "basis": "answered" if run.reconciled else "accepted",
             "deadline": run.deadline,
@@ -209,7 +210,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
 
 
-def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None) -> RunInfo:
+def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, partly_read: int) -> RunInfo:
     started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
     ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
     seconds = max(0, ended - started) / 1e6
@@ -230,14 +231,16 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None) 
         "made_with": _sanitise_json(plan.get("made_with") or {}),
         "warnings": [
             *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
-            *list_caveats(run.plan, accounting),
+            *list_caveats(run.plan, accounting, partly_read),
         ],
     }
 
 
-def list_caveats(plan: RunPlan, accounting: Accounting | None) -> list[str]:
-    """Return what a "met" would hide: answers judged by their status alone, unfollowed tasks and refused work."""
+def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
+    """Return what a "met" would hide: unchecked or partly read answers, unfollowed tasks and refused work."""
     caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
+    if partly_read:
+        caveats.append(explain_partly_read(partly_read))
     if tasks := plan.get("independent_tasks"):
         caveats.append(
             _(

@@ -4,6 +4,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from comun.http.body import BODY_LIMIT
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop
@@ -60,6 +61,8 @@ HEADLINES = {
     Exit.BROKEN: N_("La contabilidad no cuadra"),
 }
 
+READ_WHOLE = "read_whole = true"  # in `[put]`
+
 CLOSED = N_(
     "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir. Durante un corte se envían "
     "menos peticiones, y el corte parece menor. Una carga abierta sí juzga «el {share} del tiempo»"
@@ -93,6 +96,32 @@ def explain_status_only(example: str = "", *, checks_work: bool = False) -> str:
         "solo se comprueba el código de estado, así que una respuesta errónea con ese código cuenta como servida. Para "
         "comprobar su contenido, añada a [request] «text» o, por ejemplo, where = {example}",
         example=example,
+    )
+
+
+def count_partly_read(*summaries: Summary) -> int:
+    """Return the number of accepted responses that these runs left before their end. A fault's summary may be empty."""
+    return sum(summary["requests"].get("partly_read", 0) for summary in summaries if "requests" in summary)
+
+
+def qualify_if_partly_read(verdict: str, *summaries: Summary) -> str:
+    """Return a verdict, with a note if it rests on responses that were not read to their end."""
+    if not count_partly_read(*summaries):
+        return verdict
+    return _("{verdict} (respuestas leídas en parte)", verdict=verdict)
+
+
+def explain_partly_read(number: int) -> str:
+    """Explain that a stream which breaks later counts as served, and how to have it read whole."""
+    return ngettext(
+        "{n} respuesta se leyó en parte: parece un flujo en directo, así que se dejó a los {size} MiB y un corte "
+        "posterior no se ve. Si debe terminar dentro del tiempo de espera, añada a [put]: {remedy}",
+        "{n} respuestas se leyeron en parte: parecen flujos en directo, así que se dejaron a los {size} MiB y un "
+        "corte posterior no se ve. Si deben terminar dentro del tiempo de espera, añada a [put]: {remedy}",
+        number,
+        n=count(number),
+        size=BODY_LIMIT >> 20,
+        remedy=READ_WHOLE,
     )
 
 

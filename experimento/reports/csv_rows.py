@@ -23,6 +23,9 @@ def render_csv(summary: Summary) -> str:
     writer.writerows(
         _to_csv_rows("run", summary["name"], {**{name: summary[name] for name in ("verdict", "exit")}, "model": model})
     )
+    if partly_read := wording.count_partly_read(summary):
+        caveat = {"partly_read": partly_read, "remedy": f"[put] {wording.READ_WHOLE}"}
+        writer.writerows(_to_csv_rows("run", summary["name"], caveat))
     for item in summary["requirements"]:
         figures: dict[str, object] = {
             name: item[name]

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.wording import describe_requirement_verdict
+from experimento.judgement.wording import count_partly_read, describe_requirement_verdict, explain_partly_read
 from experimento.output import junit
 from experimento.output.junit import Case
 from experimento.reconciliation.findings import FINDING_TITLES
@@ -23,15 +23,18 @@ def render_junit(summary: Summary) -> str:
     """
     seconds = summary["run"]["seconds"]
     started = datetime.fromtimestamp(summary["run"]["started"] / 1e6, UTC)
-    cases = [_judge_requirement(requirement)._replace(seconds=seconds) for requirement in summary["requirements"]]
+    partly_read = count_partly_read(summary)
+    cases = [_judge_requirement(item, partly_read)._replace(seconds=seconds) for item in summary["requirements"]]
     findings = finding_texts.format_findings(finding_texts.get_run_findings(summary))
     diagnoses = "\n".join([*summary.get("problems", ()), *findings])
     cases.append(_judge_accounting(summary)._replace(output=diagnoses))
     return junit.render(summary["name"], "experimento.disponibilidad", cases, started, seconds=seconds)
 
 
-def _judge_requirement(requirement: RequirementResult) -> Case:
+def _judge_requirement(requirement: RequirementResult, partly_read: int) -> Case:
     message = f"{describe_requirement_verdict(requirement)}: {requirement['reason']}"
+    if partly_read:
+        message += "\n" + _("Aviso: {warning}", warning=explain_partly_read(partly_read))
     if requirement["verdict"] == Verdict.MET:
         return Case(requirement["text"], output=message)
     return Case(requirement["text"], "failure" if requirement["refutes"] else "skipped", message)

@@ -305,8 +305,10 @@ def get_headline(summary: Summary) -> str:
     if _is_acceptance_only(summary) and summary["exit"] != Exit.NOT_MET:  # no answer could undo a "not met"
         verdict = _(wording.HEADLINES[Exit(summary["exit"])])
         return _("{verdict} (solo la aceptación: no se pudieron leer las respuestas)", verdict=verdict)
-    if summary["exit"] != Exit.BROKEN or accounting is None or is_contradictory(summary):
-        return _(wording.HEADLINES[Exit(summary["exit"])])
+    if summary["exit"] != Exit.BROKEN:
+        return wording.qualify_if_partly_read(_(wording.HEADLINES[Exit(summary["exit"])]), summary)
+    if accounting is None or is_contradictory(summary):
+        return _(wording.HEADLINES[Exit.BROKEN])
     if not accounting["duplicated"]["count"]:
         return _("Hay peticiones perdidas")
     return _("Hay peticiones perdidas y duplicadas") if accounting["lost"]["count"] else _("Hay peticiones duplicadas")

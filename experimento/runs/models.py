@@ -176,6 +176,7 @@ class RecordLine(TypedDict):
     user: NotRequired[Integer | None]
     client_limit: NotRequired[bool | None]
     lag: NotRequired[Integer | None]
+    partly_read: NotRequired[bool | None]
 
 
 class TrailLine(TypedDict):

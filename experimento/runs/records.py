@@ -68,6 +68,7 @@ class Record(NamedTuple):
     user: int | None = None  # the virtual user that sent it, in a closed load
     client_limit: bool = False  # a limit of the load generator ended it: it is no evidence for or against the service
     lag: int = 0  # microseconds of its latency that the load generator caused; 0 if negligible
+    partly_read: bool = False  # it counts as accepted, but the client left before the end of the response
 
     @property
     def lateness(self) -> int:

@@ -208,7 +208,10 @@ class LoadClient:
             why = self._describe_signed_out(answer)
         limited = outcome is RequestOutcome.UNKNOWN
         lag = lag if lag > LATE else 0
-        return Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
+        record = Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
+        if answer.is_partly_read and outcome is RequestOutcome.ACCEPTED:
+            return record._replace(partly_read=True)
+        return record
 
     def _is_refused(self, answer: Answer) -> bool:
         """Return whether a response is a refusal by its status or its content, whatever id it is given."""

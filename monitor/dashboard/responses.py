@@ -522,6 +522,7 @@ class Run(TypedDict):
     verdict: Verdict | None
     interrupted: bool
     acceptance_only: bool  # the answers to the suite's checks could not be read
+    partly_read: NotRequired[bool]  # some responses count as served, but were left before their end
     asked: PlannedLoad
     service: Share
     requirements: list[JudgedRequirement]

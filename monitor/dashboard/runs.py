@@ -8,7 +8,7 @@ import json
 import logging
 import os
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -122,7 +122,7 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
     good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
     ratio, low, high = (_as_number(service.get(name), 1) for name in ("ratio", "low", "high"))
     threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)
-    return {
+    run_row: responses.Run = {
         "name": clean(folder.name, 128),
         "kind": "load",
         "system": _as_text(plan.get("experiment")),
@@ -137,13 +137,20 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
         "faults": [],
         "report": False,
     }
+    return _mark_if_partly_read(run_row, [_as_mapping(summary.get("requests"))])
+
+
+def _mark_if_partly_read(run_row: responses.Run, counts: Iterable[Mapping[str, Any]]) -> responses.Run:
+    if any(_as_number(counted.get("partly_read")) for counted in counts):
+        run_row["partly_read"] = True
+    return run_row
 
 
 def _describe_fault_run(folder: Path, document: Mapping[str, Any]) -> responses.Run:
     """Describe a fault run from its faults.json. It starts with its first injection."""
     rows = _as_mappings(document.get("faults"))
     started = min((time for row in rows if (time := _as_number(row.get("injected")))), default=None)
-    return {
+    run_row: responses.Run = {
         **_describe_load_run(folder, {}),
         "kind": "faults",
         "system": _as_text(_as_mapping(document.get("experiment")).get("name")),
@@ -156,6 +163,7 @@ def _describe_fault_run(folder: Path, document: Mapping[str, Any]) -> responses.
             if (name := _as_text(row.get("fault")))
         ],
     }
+    return _mark_if_partly_read(run_row, rows)
 
 
 def _list_requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequirement]:

@@ -16,7 +16,8 @@ const SEVERITY = ['failed', 'broken', 'not_met', 'inconclusive', null, 'met'];
 export const statusOf = (verdict) => ({ broken: 'not_met', failed: 'not_met' })[verdict] ?? verdict ?? 'silent';
 export const shortName = ({ name }) => name.replace(/^\d{8}-\d{6}-/, '');
 
-export function describeVerdict({ verdict, acceptance_only: isAcceptanceOnly }) {
+export function describeVerdict({ verdict, acceptance_only: isAcceptanceOnly, partly_read: isPartlyRead }) {
+  if (verdict === 'met' && isPartlyRead) return _('Cumple (respuestas leídas en parte)');
   return verdict === 'met' && isAcceptanceOnly ? _('Cumple (solo la aceptación)') : VERDICTS[verdict];
 }
 

@@ -87,7 +87,13 @@ class HttpProbe(Probe):
 
     async def run(self, check_id: str) -> Failure | None:
         timer = asyncio.timeout(self._timeout)
-        connection = Connection(self._destination, keeps_alive=False, discard_after=self._discard_after, timer=timer)
+        connection = Connection(
+            self._destination,
+            keeps_alive=False,
+            discard_after=self._discard_after,
+            timer=timer,
+            reads_whole=self._conditions.read_whole,
+        )
         is_partly_read = False
         try:
             async with timer:
@@ -131,6 +137,8 @@ class HttpProbe(Probe):
         """
         if conditions.check_status(self._conditions, response.status):
             return 0
+        if self._conditions.read_whole:
+            return None
         media_type = response.headers.get("Content-Type", "").partition(";")[0].lower()
         is_stream = bool(_STREAM_TYPE.search(media_type)) or "icy-name" in response.headers
         length = response.headers.get("Content-Length", "")

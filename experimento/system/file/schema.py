@@ -170,12 +170,15 @@ class Put(HttpRequest):
     """Shell command that makes one request."""
     vary: tuple[str, ...] = ()
     """Fields that get a new value of the same shape in each HTTP request, such as `email` or `user.name`."""
+    read_whole: Boolean = False
+    """Whether a response that looks like a live stream, such as a video without a length, is read to its end too."""
 
     @model_validator(mode="after")
     def _is_one(self) -> "Put":
         self._one_of("url", "task", "command")
-        if self.vary and not self.url:
-            raise ValueError(_("«{one}» necesita «{other}»", one="vary", other="url"))
+        for key in ("vary", "read_whole"):
+            if getattr(self, key) and not self.url:
+                raise ValueError(_("«{one}» necesita «{other}»", one=key, other="url"))
         if self.in_worker and not self.task:
             raise ValueError(_("«{one}» necesita «{other}»", one="in_worker", other="task"))
         return self

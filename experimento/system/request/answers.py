@@ -29,6 +29,7 @@ class Answer(NamedTuple):
     headers: Mapping[str, str] = {}
     unread: str = ""  # why the body is incomplete, if it exceeded the client's limits
     diverted: str = ""  # a redirect that may have led to another resource, such as a login page
+    is_partly_read: bool = False  # the client left before the end of the body, which may have broken later
 
 
 def read_answer(

@@ -78,7 +78,9 @@ class HttpTransport:
         )
         self._template = template or RequestTemplate(put, Path())
         self._url = None if "{" in self._template.table.url else prepare(put.url)
-        self._connection = Connection(names, omit=self._template.omitted_headers, finishes_downloads=True)
+        self._connection = Connection(
+            names, omit=self._template.omitted_headers, finishes_downloads=True, reads_whole=put.read_whole
+        )
 
     @property
     def reached(self) -> bool:
@@ -105,7 +107,7 @@ class HttpTransport:
             self.is_signed_out = self._is_denied(response)
         credentials.has_worked |= not self.is_signed_out
         status, headers, body, unread, diverted = response[:5]
-        return Answer(status, body, headers, unread, mask(diverted))
+        return Answer(status, body, headers, unread, mask(diverted), self._connection.is_partial)
 
     async def close(self) -> None:
         await self._connection.close()

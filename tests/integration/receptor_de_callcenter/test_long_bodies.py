@@ -174,6 +174,25 @@ def test_check_says_that_a_stream_was_partly_read(tmp_path):
         assert "leída en parte" in CliRunner().invoke(check.command, [str(file)]).output
 
 
+@pytest.mark.parametrize("media_type", ["video/mp4", "application/zip"])
+@pytest.mark.parametrize("ending", [b"", b"0\r\n\r\n"], ids=["cut", "whole"])
+def test_the_advice_of_check_has_the_whole_body_read(media_type, ending, tmp_path):
+    file = tmp_path / "targets.toml"
+    chunk = b"%x\r\n%s\r\n" % (2 * BODY_LIMIT, bytes(2 * BODY_LIMIT))
+    with sending(head(CHUNKED, f"Content-Type: {media_type}") + chunk + ending, "close") as url:
+        file.write_text(f"[[target]]\nname = 'video'\nurl = '{url}'\ntimeout = '20s'\n")
+        advice = CliRunner().invoke(check.command, [str(file)]).output.partition("añada al destino: ")[2]
+        file.write_text(file.read_text() + advice.splitlines()[0])
+        output = CliRunner().invoke(check.command, [str(file)]).output
+    assert output.startswith("✓" if ending else "✕")
+    assert "leída en parte" not in output
+
+
+def test_an_endless_stream_is_down_if_it_must_be_read_whole(check_url):
+    with streaming(EVENTS) as url:
+        assert check_url(url, read_whole=True, timeout="0.3s").is_up is False
+
+
 def test_the_mark_travels_in_a_form_that_earlier_releases_accept():
     reading = Reading(900, obstacle=Obstacle.PARTLY_READ.value)
     assert reading.encode() == [900, 0, 900, 10]
