@@ -79,6 +79,7 @@ refusal = make_guard(
     allow_public=settings.monitor_allow_public,
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
     heartbeat_tokens=map_heartbeat_tokens(targets),
+    sites=settings.monitor_hosts.split(","),
 )
 code_watch = CodeWatch(bus.store, Role.API)
 watch_routes(app, code_watch)

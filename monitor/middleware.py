@@ -70,6 +70,7 @@ _DETAILS = {
     404: N_("No existe esa dirección."),
     405: N_("Esa dirección no admite ese método."),
 }  # these replace Werkzeug's English descriptions
+_ONLY_FROM_PANEL = N_("Solo la página del propio monitor inicia o detiene ejecuciones.")
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
@@ -248,7 +249,12 @@ def choose_language(environ: dict[str, Any]) -> str | None:
 
 
 def make_guard(
-    *, token: str, allow_public: bool, hosts: Iterable[str] = (), heartbeat_tokens: Mapping[str, str] | None = None
+    *,
+    token: str,
+    allow_public: bool,
+    hosts: Iterable[str] = (),
+    heartbeat_tokens: Mapping[str, str] | None = None,
+    sites: Iterable[str] = (),
 ) -> Guard:
     """Return the access guard: a function that returns the HTTP error for a refused request, or None.
 
@@ -258,8 +264,11 @@ def make_guard(
 
     `heartbeat_tokens` maps the names of heartbeat targets to their own tokens, which may be empty. Such a token
     replaces the monitor's on that target's route, and opens no other.
+
+    `sites` are the hosts, besides a request's own, whose pages may ask for checks and report heartbeats.
     """
     names = {"localhost", *(host.lower() for host in hosts)}
+    own_sites = {site.lower() for site in sites}
 
     @lru_cache(1024)
     def is_ours(host: str) -> bool:
@@ -272,15 +281,17 @@ def make_guard(
         if len(host) > LONGEST_HOST or not is_ours(host):
             return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
         route = environ["PATH_INFO"].lstrip("/")
-        is_heartbeat = route.startswith("heartbeat/")
-        if (route == "status" or is_heartbeat) and is_unsolicited(environ):
-            return Forbidden(_("Una página de otro sitio o una precarga del navegador no hace consultas."))
-        if is_heartbeat and heartbeat_tokens is not None:
+        cross_site_refusal = _get_cross_site_refusal(route, environ.get("REQUEST_METHOD", ""))
+        if cross_site_refusal and is_unsolicited(environ):
+            return Forbidden(_(cross_site_refusal))
+        if route.startswith("heartbeat/") and heartbeat_tokens is not None:
             # WSGI gives the path's UTF-8 bytes as Latin-1 text.
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
             path_token, name, _report = split_heartbeat_path(path, heartbeat_tokens)
             if target_token := heartbeat_tokens.get(name):
                 return _check_target_token(target_token, environ, path_token)
+        if cross_site_refusal and _names_foreign_page(environ, own_sites):
+            return Forbidden(_(cross_site_refusal))
         return check_access(environ)
 
     def check_access(environ: Environ) -> HTTPException | None:
@@ -292,6 +303,17 @@ def make_guard(
         return None
 
     return refusal
+
+
+def _get_cross_site_refusal(route: str, method: str) -> str:
+    """Return the untranslated message that refuses another site's request; "" for a route that any site may link to."""
+    if route == "status" or route.startswith("heartbeat/"):
+        return N_("Una página de otro sitio o una precarga del navegador no hace consultas.")
+    if route == "api/comparison":  # a comparison costs two seconds of CPU
+        return N_("Una página de otro sitio o una precarga del navegador no compara ejecuciones.")
+    if method == "POST" and route.startswith("api/runs"):
+        return _ONLY_FROM_PANEL
+    return ""
 
 
 def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, str]:
@@ -399,6 +421,32 @@ def is_unsolicited(environ: Environ) -> bool:
     )
 
 
+def _names_foreign_page(environ: Environ, own_sites: Container[str]) -> bool:
+    """Return whether a request without fetch metadata has another site in its Origin or Referer.
+
+    Browsers send no fetch metadata over plain HTTP, except to loopback. A request with a Bearer token never counts,
+    since a page cannot add one to a cross-site request. A Basic password is no excuse: the browser adds it by itself.
+    """
+    pages = [page for header in ("HTTP_ORIGIN", "HTTP_REFERER") if (page := environ.get(header))]
+    if not pages or environ.get("HTTP_SEC_FETCH_SITE"):
+        return False
+    if environ.get("HTTP_AUTHORIZATION", "").lower().startswith("bearer "):
+        return False
+    return any(_is_foreign_page(page, environ.get("HTTP_HOST", ""), own_sites) for page in pages)
+
+
+def _is_foreign_page(url: str, host: str, own_sites: Container[str] = ()) -> bool:
+    """Return whether a URL's host is neither that of the Host header nor one of `own_sites`. Ports do not count."""
+    try:
+        page_host = urlsplit(url).hostname
+        own_host = urlsplit(f"//{host}").hostname
+    except ValueError:  # a malformed URL, such as "http://["
+        return True
+    if page_host is None:  # the origin of a sandboxed page is "null"
+        return True
+    return page_host != own_host and page_host not in own_sites
+
+
 def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException | None:
     """Return the HTTP error for a request that may not start or stop runs, or None if it may.
 
@@ -407,13 +455,9 @@ def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException 
     the monitor allows public access.
     """
     origin = environ.get("HTTP_ORIGIN")
-    host = environ.get("HTTP_HOST", "")
-    try:
-        is_foreign = origin is not None and urlsplit(origin).hostname != urlsplit(f"//{host}").hostname
-    except ValueError:  # a malformed URL, such as "http://["
-        is_foreign = True
+    is_foreign = origin is not None and _is_foreign_page(origin, environ.get("HTTP_HOST", ""))
     if is_foreign or environ.get("HTTP_SEC_FETCH_SITE", "same-origin") != "same-origin":
-        return Forbidden(_("Solo la página del propio monitor inicia o detiene ejecuciones."))
+        return Forbidden(_(_ONLY_FROM_PANEL))
     if not has_token and not is_local(environ.get("REMOTE_ADDR")):
         return Forbidden(_("Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."))
     return None

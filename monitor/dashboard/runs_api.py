@@ -4,7 +4,7 @@ import threading
 from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, jsonify, request
-from werkzeug.exceptions import BadRequest, Conflict, Forbidden, NotFound, RequestEntityTooLarge, UnsupportedMediaType
+from werkzeug.exceptions import BadRequest, Conflict, NotFound, RequestEntityTooLarge, UnsupportedMediaType
 
 from comun import run_names
 from comun.i18n.figures import count
@@ -13,7 +13,7 @@ from monitor.dashboard import query, responses
 from monitor.dashboard.responses import MAX_REQUESTS, MAX_THREADS
 from monitor.dashboard.run_process import BUSY, Order, RunProcess, RunRefused
 from monitor.dashboard.runs import Runs
-from monitor.middleware import HEADERS, check_may_start_runs, is_unsolicited
+from monitor.middleware import HEADERS, check_may_start_runs
 from monitor.web import allow_parameters
 
 NAME = run_names.NAME  # the pattern that `load --name` accepts
@@ -68,8 +68,6 @@ def make_runs_api(sources: RunSources) -> Blueprint:
     @api.get("/api/comparison")
     def compare_runs() -> Response:
         allow_parameters("a", "b", "anyway")
-        if is_unsolicited(request.environ):  # a comparison costs two seconds of CPU
-            raise Forbidden(_("Una página de otro sitio o una precarga del navegador no compara ejecuciones."))
         first, second = (runs.folder(request.args.get(side, "")) for side in ("a", "b"))
         anyway = query.read_integer("anyway", 0, 0, 1) == 1
         if first is None or second is None:
