@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from celery_accounting.address_tokens import find_address_tokens
 from celery_accounting.secret_patterns import (
     DISTINCTIVE,
     JWT,
@@ -83,12 +84,13 @@ def find_credentials(text: str) -> Iterator[tuple[int, int]]:
 
 
 def _find_labelled_secrets(text: str) -> Iterator[tuple[int, int]]:
-    """Yield the spans that a name, a prefix or an option gives away."""
+    """Yield the spans that a name, a prefix, a scheme or an option gives away."""
     if "=" in text:
         yield from (match.span(2) for match in _PARAMETER.finditer(text) if is_secret(match[1]))
     if "/bot" in text:
         yield from (match.span(1) for match in _BOT_TOKEN.finditer(text))
     yield from find_tokens(text)
+    yield from find_address_tokens(text)
     yield from find_named_values(text)
     for command in _PROGRAM_IN_TEXT.finditer(text) if " -" in text else ():
         words = list(_WORD_IN_TEXT.finditer(text, *command.span()))

@@ -13,6 +13,7 @@ from contextlib import suppress
 from itertools import islice
 from urllib.parse import unquote
 
+from celery_accounting.address_tokens import list_address_tokens
 from celery_accounting.credentials import find_credentials, is_secret_variable
 from celery_accounting.secret_patterns import (
     MASK,
@@ -71,6 +72,7 @@ def list_secrets(environ: Mapping[str, str]) -> list[str]:
         if is_secret_variable(name, value):
             values.append(value)
         values += _list_url_passwords(value)
+        values += list_address_tokens(value)
         if "HOST" in name.upper():  # `app:password@db`
             values += _list_url_passwords(f"://{value}")
         if "HOOK" in name.upper() and "://" in value:  # a webhook's path is its credential
@@ -115,6 +117,7 @@ def _find_argument_secrets(arguments: Iterable[tuple[str, object]]) -> Iterator[
             else:
                 yield from (text[start:end][:_MAX_ARGUMENT_LENGTH] for start, end in find_named_values(text))
                 yield from _list_url_passwords(text)
+                yield from list_address_tokens(text)
 
 
 def _parse_json(text: str) -> object:

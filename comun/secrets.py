@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from urllib.parse import unquote, unquote_plus
 
+from celery_accounting.address_tokens import list_address_tokens
 from celery_accounting.credentials import find_credentials
 from celery_accounting.secret_patterns import (
     DISTINCTIVE,
@@ -62,7 +63,8 @@ def register(*values: str) -> None:
 def list_url_secrets(url: str, *, is_private: bool = False) -> list[str]:
     """Return the credentials in a URL; none if the text is not a URL.
 
-    A private URL, such as a webhook's, may also hold a token under any name in its query, or in its path.
+    A private URL, such as a webhook's, may also hold a token under any name in its query, in its path, or in
+    place of its host.
     """
     if not (parts := _URL.fullmatch(url)):
         return []
@@ -76,7 +78,9 @@ def list_url_secrets(url: str, *, is_private: bool = False) -> list[str]:
         name, equals, value = pair.partition("=")
         if (equals and is_secret(name)) or (is_private and _is_opaque(value or name)):
             values += [value or name, unquote_plus(value or name)]
-    if is_private and scheme.lower() in ("http", "https"):
+    if is_private:
+        values += list_address_tokens(url)
+    if is_private and scheme.lower() in ("http", "https", "ws", "wss"):
         values += [unquote(segment) for segment in path.split("/") if _is_opaque(segment)]
     return [value for value in values if value]
 

@@ -16,7 +16,9 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
 
+from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
+from comun.secrets import mask
 
 
 def start_command(
@@ -58,6 +60,11 @@ async def read_output_async(process: asyncio.subprocess.Process) -> bytes:
         if process.returncode is None:
             _kill_tree(process.pid)
             await process.wait()
+
+
+def mask_output(output: str) -> str:
+    """Mask a command's output. It inherits variables that no file mentions, so their secrets are masked too."""
+    return mask(output, list_secrets(get_user_environment()))
 
 
 def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:

@@ -240,10 +240,11 @@ class TypedFile:
         hosts = " ".join(self._hosts)
         uses = {(name, value, self.is_private(path)) for path, name, value in self.substitutions}
         for name, value, is_private in uses:
-            if secrets.is_url(value):
-                values += secrets.list_url_secrets(value, is_private=True)
-            elif secrets.is_secret(name):
+            values += secrets.list_url_secrets(value, is_private=True)
+            if secrets.is_secret(name):
                 values += [value, *_list_decodings(value)]
+            elif secrets.is_url(value):
+                continue
             elif (is_private and (name, value, False) not in uses) or self.is_secret_variable(name):
                 is_public = _is_word(value) or value in hosts or value in self.text or _is_file_or_program(value)
                 values += [value] if len(value) >= _SHORTEST_PRIVATE and not is_public else []

@@ -16,7 +16,7 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import decode_line
 from comun.reasons import reason
 from comun.secrets import mask
-from comun.shell import running_command
+from comun.shell import mask_output, running_command
 from comun.text import SHOWN, clean
 from experimento.system.file import shell
 
@@ -88,13 +88,13 @@ def read_output(file: IO[bytes]) -> str:
 
 def quote_last_line(output: str) -> str:
     """Return a colon and the end of a command's last line, or nothing. The output may begin inside a secret."""
-    lines = mask(output[-65_536:]).strip().splitlines()
+    lines = mask_output(output[-65_536:]).strip().splitlines()
     return f": {clean(lines[-1][-SHOWN:])}" if lines else ""
 
 
 def _quote_first_and_last_line(output: str) -> str:
     """In a short output, the first error is often the cause of the last, as when `kill $(cat x.pid)` finds no file."""
-    lines = mask(output).strip().splitlines()
+    lines = mask_output(output).strip().splitlines()
     is_short = len(lines) > 1 and len(output) < 2 * SHOWN  # and so is whole: no secret was cut at its start
     return f": {clean(lines[0])} … {clean(lines[-1])}" if is_short else quote_last_line(output)
 

@@ -18,7 +18,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
-from comun.shell import running_command
+from comun.shell import mask_output, running_command
 from comun.text import clean
 from experimento.account.effects import Effects, WitnessReader
 
@@ -43,7 +43,8 @@ def _run_command(command: str, folder: Path | None, timeout: float) -> list[str]
         try:
             lines = output.result(timeout)
             if code := process.wait(max(0.0, deadline - time.monotonic())):
-                why = clean(errors.result(max(0.0, deadline - time.monotonic()))[0])
+                (last_line,) = errors.result(max(0.0, deadline - time.monotonic()))
+                why = clean(mask_output(last_line))
                 raise ConfigurationError(_("el testigo terminó con {code}: {why}", code=code, why=why or "—"))
         except (TimeoutError, subprocess.TimeoutExpired):
             raise StoreUnavailable(_("El testigo no contestó en {n} s.", n=round(timeout))) from None

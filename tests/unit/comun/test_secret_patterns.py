@@ -236,6 +236,7 @@ def test_the_suites_own_messages_stay_readable():
         *("'token': [", "token=(a) ", "<token>", "Cookie: ", "--token ", "eyJ", "://", "Bearer ", ",", " ", "?a="),
         *("""token=["a" '""", "token=[[]", "://a:b/", "://a:/@", "sk-", "key='", "a password: a ", "'token': ['A "),
         *("mysql -p", "curl -u '", "Key (a)=(", "[SQL: ", "Duplicate entry '", "://a:"),
+        *("a://b/", "a://b.c-", "ntfy://", "a+"),
     ],
 )
 @pytest.mark.timeout(120)

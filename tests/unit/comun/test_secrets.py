@@ -11,7 +11,7 @@ from urllib.parse import quote, quote_plus
 import markupsafe
 import pytest
 
-from celery_accounting.masking import mask_message
+from celery_accounting.masking import list_secrets, mask_message
 from comun import secrets
 from comun.i18n.language import _
 from comun.log_lines import LONGEST_TRACE, CleanRecord
@@ -112,3 +112,38 @@ def test_a_private_address_may_hold_a_token_anywhere():
     named = {"p@ss", "YW5hOnBAc3M=", "abc"}
     assert set(secrets.list_url_secrets(url)) == named
     assert set(secrets.list_url_secrets(url, is_private=True)) == {*named, "T0123ABCD", "Zx81kkQ2"}
+
+
+@pytest.mark.parametrize("mask", [secrets.mask, mask_message])
+@pytest.mark.parametrize(
+    ("address", "masked"),
+    [
+        ("tgram://123456789:AAHdqTcvCH1vGWJxfSeofSAs0K5PALDsaw/-1001234", "tgram://***"),
+        ("slack://T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7FQ/#ops", "slack://***"),
+        ("discord://4174216298/JHMHI8qBe7bk2ZwO5U711o3dV_js", "discord://***"),
+        ("pover://uQiRzpo4DXghDmr9QzzfQu27cmVRsG@azGDORePK8gMaC0QOYAMyEEuzJnyUi", "pover://***"),
+        ("NTFYS://alerts", "NTFYS://***"),  # the topic is the credential
+        ("sendgrid://SG.x7Kq2mPzW4.b9Rt5Yh:ana", "sendgrid://***"),
+        ("unheard-of://push1.example.org:8443/x7Kq2mPzW4/ops", "unheard-of://push1.example.org:8443/***"),
+        ("unheard://ana:x7Kq2mPzW4@push/ops/b9Rt5YhLw2", "unheard://***@push/ops/***"),
+        ("redis://db/0,prowl://0123456789abcdef0123", "redis://db/0,prowl://***"),
+        ("https://hooks.slack.com/services/T1JJ3T3L2/A1BRTD4JD/TIiajkdnl", "https://hooks.slack.com/services/***"),
+        ("redis://localhost:6379/0", None),
+        ("sqlite:///app.db", None),
+        ("sqlite:////tmp/tmpx7Kq2mPz/app.db", None),
+        ("db+postgresql://3f9a1c7e02bd/Shop_v2x", None),
+        ("redis+socket:///tmp/x7Kq2mPzW4/broker.sock", None),
+        ("http://shop:8000/orders/x7Kq2mPzW4", None),
+        ("unheard://10.0.0.12:9000/night-shift/Reports", None),
+        ("tgram://…", None),
+    ],
+)
+def test_a_token_is_masked_under_any_scheme_and_a_location_is_not(mask, address, masked):
+    for text in ("({}), which failed", "Error('a\\n{}')"):
+        assert mask(text.format(address), []) == text.format(masked or address)
+
+
+def test_the_agent_masks_a_variables_token_where_it_is_quoted_alone():
+    known = list_secrets({"NOTIFY": "gotify://push.example.org/A1b2C3d4.e5 redis://cache-main:6379/0"})
+    message = "push.example.org refused A1b2C3d4.e5 for cache-main"
+    assert mask_message(message, known) == "push.example.org refused *** for cache-main"

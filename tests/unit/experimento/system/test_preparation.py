@@ -5,6 +5,8 @@ import json
 import pytest
 
 from comun.errors import ConfigurationError
+from comun.text import clean
+from experimento.account.witnesses.text import make_command_witness
 from experimento.system.preparation import fill_arguments, prepare_request
 from experimento.system.reading import parse_system
 from experimento.system.request.http_request import RequestTemplate
@@ -42,3 +44,44 @@ def test_nothing_is_sent_after_a_failed_preparation(tmp_path, prepare, message):
 def test_only_a_whole_integer_argument_becomes_a_number(line, argument):
     filled = fill_arguments(["{prepared}", {"name": "n{prepared}"}, 1.5], {"prepared": line})
     assert filled == [argument, {"name": f"n{line}"}, 1.5]
+
+
+def fail_preparation(folder, monkeypatch, name, value, command):
+    """Return the error of a `prepare` that prints something and fails, while a variable is set."""
+    monkeypatch.setenv(name, value)
+    text = f'name = "a"\n[put]\ncommand = "true"\nprepare = {json.dumps(f"{command} >&2; exit 3")}\n'
+    with pytest.raises(ConfigurationError) as error:
+        prepare_request(parse_system(text, folder / "experiment.toml", {name: value}.get))
+    return str(error.value)
+
+
+@pytest.mark.parametrize("command", ["echo ${%s}", "printenv %s"], ids=["named in the file", "inherited"])
+@pytest.mark.parametrize(
+    ("name", "value", "shown"),
+    [
+        ("TELEGRAM_TOKEN", "tgram://123456789:AAHdqTcvCH1vGWJxfSeofSAs0K5PALDsaw/42", "***"),
+        ("API_SECRET", "https://vault/open/sesame", "***"),  # only its name gives it away
+        ("NOTIFY", "slack://T1JJ3T3L2/A1BRTD4JD/TIiajkdnlazkcOXrIdevi7FQ", "slack://***"),
+        ("CACHE", "redis://localhost:6379/0", "redis://localhost:6379/0"),
+        ("DATABASE", "sqlite:///app.db", "sqlite:///app.db"),
+    ],
+)
+def test_a_failed_preparation_shows_no_token_of_a_variable(tmp_path, monkeypatch, *, command, name, value, shown):
+    assert fail_preparation(tmp_path, monkeypatch, name, value, command % name).endswith(f"3: {shown}")
+
+
+@pytest.mark.parametrize("command", ["echo ${NOTIFY}", "printenv NOTIFY"])
+def test_a_failed_preparation_shows_no_token_that_it_took_from_an_address(tmp_path, monkeypatch, command):
+    address = "discord://4174216298/JHMHI8qBe7bk2ZwO5U711o3dV_js"
+    assert fail_preparation(tmp_path, monkeypatch, "NOTIFY", address, f"{command} | cut -d/ -f4").endswith("3: ***")
+
+
+def test_a_failed_witness_shows_no_secret_that_it_inherited(tmp_path, monkeypatch):
+    monkeypatch.setenv("API_SECRET", "https://vault/open/sesame")
+    with pytest.raises(ConfigurationError, match=r"3: \*\*\*$"):
+        make_command_witness("printenv API_SECRET >&2; exit 3", tmp_path)([])
+
+
+def test_a_variable_named_like_a_secret_is_masked_everywhere_although_it_holds_an_address(tmp_path, monkeypatch):
+    fail_preparation(tmp_path, monkeypatch, "API_SECRET", "https://vault/open/sesame", "echo ${API_SECRET}")
+    assert clean("GET https://vault/open/sesame failed") == "GET *** failed"
