@@ -5,7 +5,7 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from datetime import datetime
 from itertools import groupby
@@ -305,6 +305,30 @@ def _run_faults(
         raise make_unsupported_error(faults[0], why)
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
+    with _lock_running_system(settings, here=here, system=system):
+        return _run_locked_faults(faults, load, out, settings, here=here, program=program, system=system)
+
+
+def _lock_running_system(settings: Settings, *, here: bool, system: System | None) -> AbstractContextManager[None]:
+    """Return the lock of the system, unless the faults get a temporary suite."""
+    if system:
+        return lock_faults(fault_history.create(settings.var_dir, system.file))
+    if here:
+        require_running_suite(settings)
+        return lock_faults(settings.var_dir)
+    return nullcontext()
+
+
+def _run_locked_faults(
+    faults: Sequence[Fault],
+    load: FaultLoad,
+    out: Path,
+    settings: Settings,
+    *,
+    here: bool,
+    program: Sequence[str],
+    system: System | None,
+) -> Exit:
     own_history = fault_history.folder(settings.var_dir, system.file if system else None)
     for history in dict.fromkeys((settings.var_dir, own_history)):
         for message in rollback.replay(history, experiments=False):
@@ -349,15 +373,13 @@ def _open_target(
     kind: SandboxKind, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
     if system:  # already running, in its own environment
-        history = fault_history.create(settings.var_dir, system.file)
-        with lock_faults(history):
-            yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
+        history = fault_history.folder(settings.var_dir, system.file)
+        yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
         return
     if here:
         suite = require_running_suite(settings)
         suite_settings = replace(settings, logs_dir=suite.logs_dir)
-        with lock_faults(settings.var_dir):
-            yield Sandbox(settings.var_dir, suite_settings)
+        yield Sandbox(settings.var_dir, suite_settings)
         return
     folder = settings.var_dir / rollback.FOLDER / f"suite-{os.getpid()}-{kind.value}"
     _remove_stale_sandboxes(settings)

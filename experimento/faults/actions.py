@@ -1,6 +1,9 @@
 """The probes, actions and controls that a fault's Chaos Toolkit document names.
 
 `faults run` and a plain `chaos run` call the same functions. Chaos Toolkit passes the document's `configuration`.
+
+An experiment takes its system's lock in its first step, and keeps it until its verdict. A direct call keeps it from
+`inject` to `end`. While another process has the lock, `end` does nothing and the other steps raise FaultInProgress.
 """
 
 # ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
@@ -11,7 +14,8 @@ from comun.i18n import language
 language.use(language.choose([], get_user_environment()))
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -34,6 +38,7 @@ from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import RepeatPlan
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
+from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
@@ -42,13 +47,13 @@ from experimento.processes.waiting import wait_until
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
 from experimento.runs.records import RequestOutcome
-from experimento.supervision import fault_events, rollback
+from experimento.supervision import fault_events, fault_history, rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import send_one_request
 
-__all__ = ["FULL", "QUIET", "after_method_control", "before_experiment_control", "end", "inject", "load", "loading",
-           "repeat", "steady", "verdict"]  # fmt: skip
+__all__ = ["FULL", "QUIET", "after_experiment_control", "after_method_control", "before_experiment_control", "end",
+           "inject", "load", "loading", "repeat", "steady", "verdict"]  # fmt: skip
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
@@ -56,7 +61,8 @@ _VERDICT_EXITS = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exi
 _LOAD_SETUP_TIMEOUT = 120.0  # seconds for the load to import its libraries and create its run
 _LOAD_START_TIMEOUT = 30.0  # further seconds for its first record
 _RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
-_active: set[str] = set()  # faults that are injected and not yet undone
+_active: dict[str, Path] = {}  # the history folder of each fault that is injected and not yet undone
+_locks = StepLocks()
 _states: list[ExperimentState] = []  # the current one, if any
 
 
@@ -73,6 +79,8 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     if judge and state.failure:
         verdict(configuration)
     scope = FaultScope.of(configuration)
+    if configuration is not None and not state.has_begun:  # its requests would disturb another experiment
+        _take_lock(scope)
     if scope.system:
         state.steady = wait_until(partial(_is_up, scope.system), QUIET)
     else:
@@ -97,7 +105,7 @@ def verdict(configuration: Configuration = None) -> int:
     state = _get_state(configuration)
     if not state.is_over:
         return int(Exit.MET)
-    _states.clear()
+    _forget_experiment()
     if state.failure or state.pointer is None:
         raise SuiteError(_("no se pudo hacer: {why}", why=state.failure))
     scope = FaultScope.of(configuration)
@@ -151,6 +159,8 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
     state = _get_state(configuration)
     with state.step():
         scope = FaultScope.of(configuration)
+        if configuration is not None:  # another run of the same document has the same `told`
+            _take_lock(scope)
         state.pointer = Path(told).resolve()
         closed_model_options = {"--threads": threads, "--requests": requests_each, "--pause": pause}
         arguments = [
@@ -181,7 +191,7 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
 def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     """Inject a fault and return the time as "at", in microseconds since the epoch. Raises SuiteError."""
     state = _get_state(configuration)
-    with state.step():
+    with state.step(), _releasing_locks():
         if state.failure:
             raise SuiteError(state.failure)
         state.fault = fault
@@ -229,9 +239,11 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
     Returns microseconds since the epoch: "at" is the time of the undo, and "back" is `ExperimentState.back`.
     """
     state = _get_state(configuration if fault in _active else None)
-    with state.step():
+    with state.step(), _releasing_locks():
         scope = FaultScope.of(configuration)
         was_active = fault in _active
+        if not was_active and not _may_undo_leftovers(scope):
+            return {"at": Clock().now(), "back": state.back}
         state.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
@@ -242,7 +254,12 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
 
 def before_experiment_control(context: object, **_others: object) -> None:
     """Forget an earlier experiment of this process."""
-    _states.clear()
+    _forget_experiment()
+
+
+def after_experiment_control(context: object, **_others: object) -> None:
+    """Release the lock of an experiment that ended without a verdict."""
+    _forget_experiment()
 
 
 def after_method_control(context: object, state: object, **_others: object) -> None:
@@ -252,15 +269,51 @@ def after_method_control(context: object, state: object, **_others: object) -> N
             raise InterruptExecution(_("no se pudo hacer: {why}", why=experiment.failure))
 
 
+def _take_lock(scope: FaultScope) -> None:
+    """Raises SuiteError if the suite is not running, or if another experiment has the lock."""
+    if scope.system:
+        fault_history.create(scope.settings.var_dir, scope.system.file)
+    else:
+        get_running_suite(scope.settings)
+    _locks.take(scope.history)
+
+
+def _may_undo_leftovers(scope: FaultScope) -> bool:
+    """Take the lock to replay undo records. Return False if there can be none, or if another experiment has it."""
+    if not (scope.history / rollback.FOLDER).is_dir():
+        return False
+    try:
+        _locks.take(scope.history)
+    except fault_events.FaultInProgress:
+        return False
+    return True
+
+
+@contextmanager
+def _releasing_locks() -> Iterator[None]:
+    """On leaving, release the locks of the systems that have no active fault, unless an experiment goes on."""
+    try:
+        yield
+    finally:
+        if not _states:
+            _locks.release(keep=_active.values())
+
+
+def _forget_experiment() -> None:
+    _states.clear()
+    _locks.release(keep=_active.values())
+
+
 def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Inject a fault, and return when the injection started and ended."""
     definition = scope.fault(fault)
+    _take_lock(scope)
     target = scope.target(fault)
     if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     if confirmation := scope.find_confirmation(fault):
         confirmation.require_working()
-    _active.add(fault)
+    _active[fault] = scope.history
     fault_events.record_fault_event(
         "" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED
     )
@@ -275,7 +328,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
 def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
     """Undo a fault if it is active, and return when that started and ended."""
     was_active = fault in _active
-    _active.discard(fault)
+    _active.pop(fault, None)
     target = scope.target(fault) if was_active and scope.fault(fault).action == "command" else None
     start = now()
     if target is not None:  # its undo record would neither wait for the command nor check it

@@ -1,7 +1,8 @@
-"""`python -m experimento.faults.engine EXPERIMENT JOURNAL`: run an experiment with Chaos Toolkit.
+"""`python -m experimento.faults.engine EXPERIMENT JOURNAL [HISTORY LOCK]`: run an experiment with Chaos Toolkit.
 
 It runs in a separate process because Chaos Toolkit installs its own signal handlers, and because killing it is the most
 reliable way to stop it. The parent then undoes the fault (`experimento.supervision.rollback`).
+A parent that holds the lock of the folder HISTORY passes its descriptor as LOCK.
 """
 
 import json
@@ -16,6 +17,7 @@ from comun import files
 from comun.config.settings import isolate_environment
 from comun.i18n import language
 from comun.secrets import mask
+from experimento.supervision.fault_events import adopt_lock
 
 
 def main(experiment: Path, journal: Path) -> None:
@@ -29,4 +31,6 @@ def main(experiment: Path, journal: Path) -> None:
 
 if __name__ == "__main__":
     language.start(sys.argv)
+    if sys.argv[3:]:
+        adopt_lock(Path(sys.argv[3]), int(sys.argv[4]))
     main(Path(sys.argv[1]), Path(sys.argv[2]))

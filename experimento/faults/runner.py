@@ -89,9 +89,13 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         document, build_experiment(fault, load, str(folder), file=file, var_dir=sandbox.settings.var_dir)
     )
     argv = [*sandbox.prefix, *python_command("experimento.faults.engine", str(document), str(journal))]
+    shared_locks = []
+    if (lock := fault_events.get_held_lock(sandbox.var_dir)) is not None:  # otherwise the engine takes it
+        shared_locks.append(lock)
+        argv += [str(sandbox.var_dir.resolve()), str(lock)]
     with (folder / "output.txt").open("wb") as output:
         # The engine must not receive Ctrl-C: it would roll back only after its load had finished.
-        engine = start_program(argv, sandbox.environment, output.fileno(), signal.SIGKILL)
+        engine = start_program(argv, sandbox.environment, output.fileno(), signal.SIGKILL, shared_locks)
     try:
         if load.repeat:
             _show_repetitions(engine, folder, load, load.repeat.times)

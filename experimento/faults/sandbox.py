@@ -242,6 +242,7 @@ def start_program(
     environment: Mapping[str, str],
     output: int = subprocess.DEVNULL,
     orphaned: signal.Signals = signal.SIGTERM,
+    pass_fds: Sequence[int] = (),
 ) -> subprocess.Popen[bytes]:
     """Start a program in its own session, out of reach of Ctrl-C. On Linux it gets `orphaned` if this process dies."""
     return subprocess.Popen(
@@ -251,6 +252,7 @@ def start_program(
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=output,
+        pass_fds=pass_fds,
         start_new_session=True,
         preexec_fn=make_parent_death_hook(os.getpid(), orphaned),  # noqa: PLW1509 - it only calls the kernel
     )

@@ -302,7 +302,7 @@ class ApplicationTarget(FaultTarget):
     def run_command(self, name: str, *, undo: bool = False) -> None:
         table = self._commands[name]
         if not undo:  # the record stays if the command fails, since it may have had part of its effect
-            self.undone_by(rollback.start(table.undo, self._folder))
+            self.undone_by(rollback.undo(table.undo, self._folder))
             run_fault_command(table.inject, self._folder, key="inject")
             return
         try:

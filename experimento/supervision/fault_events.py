@@ -20,6 +20,12 @@ from experimento.supervision.event_log import EventLog, read_events
 from experimento.supervision.running import read_supervised
 
 MAX_EVENTS = 1_000  # events kept in the store; the same limit as the monitor's
+_LOCK = "lock"  # in the folder of the undo records
+_held_locks: dict[Path, int] = {}  # this process's descriptors, by the resolved history folder
+
+
+class FaultInProgress(SuiteError):
+    """Raised when another experiment holds the lock of the same system."""
 
 
 def record_fault_event(broker_url: str, var_dir: Path, fault: str, kind: EventKind) -> None:
@@ -58,13 +64,31 @@ def _ignore_error(_text: str) -> None:
 def lock_faults(var_dir: Path) -> Iterator[None]:
     """Hold the lock that allows one fault at a time. A second fault would save the first one's changes as the state to
     restore.
+
+    Raises FaultInProgress. The lock ends with the last process that has its descriptor, so none is ever stale.
     """
     folder = var_dir / rollback.FOLDER
     folder.mkdir(files.OWN_DIRECTORY, exist_ok=True)
-    if (lock := files.take_lock(folder / "lock")) is None:
-        raise SuiteError(_("Otro «faults run» está inyectando un fallo aquí: espere a que termine."))
+    if (lock := files.take_lock(folder / _LOCK)) is None:
+        raise FaultInProgress(
+            _("Otro «faults run», «chaos run» o «diagnose» está inyectando un fallo aquí: espere a que termine.")
+        )
+    history = var_dir.resolve()
+    _held_locks[history] = lock
     try:
         record_missing_ends(var_dir)  # for faults of a killed run that have since been undone
         yield
     finally:
+        del _held_locks[history]
         os.close(lock)
+
+
+def get_held_lock(var_dir: Path) -> int | None:
+    """Return the descriptor of a history folder's lock, if this process holds it."""
+    return _held_locks.get(var_dir.resolve())
+
+
+def adopt_lock(var_dir: Path, descriptor: int) -> None:
+    """Share the lock of the parent process, which passed its descriptor, until this process exits."""
+    os.set_inheritable(descriptor, False)  # a worker that a fault starts again would keep the lock
+    _held_locks[var_dir.resolve()] = descriptor

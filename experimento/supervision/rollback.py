@@ -86,6 +86,11 @@ def start(command: str, folder: Path, environment: Mapping[str, str] | None = No
     return step | ({"environment": dict(environment)} if environment else {}) | ({"returns": True} if returns else {})
 
 
+def undo(command: str, folder: Path) -> Step:
+    """Return a step that runs a fault's `undo` command and waits for it, so that no later fault overtakes it."""
+    return {**start(command, folder, returns=True), "key": "undo"}
+
+
 def configure(url: str, settings: Mapping[str, str]) -> Step:
     """Return a step that waits for a Redis that is starting, and gives it these settings."""
     return {"do": "configure", "url": url, "settings": dict(settings)}
@@ -230,7 +235,8 @@ def _start(step: Step) -> None:
     process = start_command(step["command"], Path(step["folder"]), detached=True, **options)
     with suppress(subprocess.TimeoutExpired):  # it may stay in the foreground
         if step.get("returns") and (code := process.wait(_TIMEOUT)):
-            raise subprocess.SubprocessError(_("«{program}» terminó con el código {code}", program="start", code=code))
+            key = step.get("key", "start")
+            raise subprocess.SubprocessError(_("«{program}» terminó con el código {code}", program=key, code=code))
 
 
 def _configure(step: Step) -> None:

@@ -147,6 +147,37 @@ def test_an_experiment_that_never_began_is_not_completed(terminal: Terminal, ser
     assert (code, journal["status"], journal["run"]) == (1, "failed", []), output
 
 
+@pytest.mark.parametrize("first", ["faults run", "chaos run"])
+def test_a_second_experiment_is_refused_while_a_fault_is_active(
+    terminal: Terminal, service: Service, first: str
+) -> None:
+    prices, may_end = service.folder / "prices", service.folder / "may-end"
+    prices.write_text("good")
+    inject = "cp prices saved; printf broken > prices; until test -e may-end; do sleep 0.05; done"
+    file = service.describe(
+        f"{LOAD}{MET}[[fault]]\nname = 'swap'\ninject = '{inject}'\nundo = 'cp saved prices'\nlasts = 1\n"
+    )
+    document = exported(terminal, "swap", file)
+    (terminal.folder / "first.json").write_text(json.dumps(document))
+    faults_run = ("-m", "experimento", "faults", "run", "swap", "--experiment", file)
+    chaos = (CHAOS, "--no-version-check", "--settings", "none.yaml", "run", "first.json")
+    words = faults_run if first == "faults run" else chaos
+    holder = Fork([sys.executable, *words], cwd=terminal.folder, env=terminal.env)
+    try:
+        wait_until(lambda: prices.read_text() == "broken", 60)
+        runs = set(terminal.runs.iterdir())
+        for second in (document, released("swap", terminal.runs)):
+            code, _journal, output = chaos_run(terminal, second, EXPERIMENT=str(file))
+            assert (code, "espere a que termine" in output) == (1, True), output
+        refused = terminal.fork(*faults_run)
+        assert (refused.returncode, "espere a que termine" in refused.stdout) == (Exit.UNAVAILABLE, True)
+        assert (prices.read_text(), set(terminal.runs.iterdir())) == ("broken", runs)
+    finally:
+        may_end.touch()
+        holder.wait()
+    assert prices.read_text() == "good"
+
+
 def test_two_files_with_the_same_name_have_separate_fault_histories(
     terminal: Terminal, service: Service, tmp_path: Path
 ) -> None:
