@@ -1,1 +1,1 @@
-"""Development scripts; each has a make target."""
+"""Development scripts; each is run by a make target or by `.ci/run`."""
