@@ -27,12 +27,13 @@ from experimento.supervision import services
 from experimento.system.reading import read_system
 from test_monitor import command as load_script
 from tests.support import forks
-from tests.support.releases import DOCUMENTED, FIXTURES, LAST, assert_shows, read_documented
+from tests.support.releases import DOCUMENTED, FIXTURES, LAST, assert_shows, drop_identical, read_documented
 from tests.support.waiting import free_port, wait_until
 
 each_release = pytest.mark.parametrize("release", DOCUMENTED)
 each_language = pytest.mark.parametrize("language", ["es", "en"])
-SAMPLES = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/samples/**/*.toml"))
+ALL_SAMPLES = [path for release in DOCUMENTED for path in sorted(FIXTURES.glob(f"{release}/samples/**/*.toml"))]
+SAMPLES = [path.relative_to(FIXTURES) for path in drop_identical(ALL_SAMPLES)]
 WITH_TARGETS = ("853cafe3", "253683bc", "6bb242ff")  # their READMEs show a targets file and its `status`
 EXAMPLE = "examples/store/experiment.toml"
 
@@ -107,6 +108,8 @@ def test_every_sample_file_loads_without_a_warning(sample, tmp_path, caplog):
     elif "target" in tables:
         assert targets_file.read(FIXTURES / sample, look_up)
     else:  # the manual shows an experiment file in parts
+        if "long_tasks" in tables:  # the tutorial shows these keys without their table
+            text = f"[app]\n{text}"
         name = "" if "name" in tables else 'name = "sample"\n'
         path.write_text(name + text + ("" if "put" in tables else '[put]\ncommand = "echo {id}"\n'))
         read_system(path, look_up)

@@ -1,4 +1,4 @@
-"""Scripts, launchers and an exported fault file of earlier releases run unchanged on today's code."""
+"""Scripts, role files and an exported fault file of earlier releases run unchanged on today's code."""
 
 import json
 import re
@@ -8,40 +8,64 @@ import pytest
 
 from experimento.exits import Exit
 from tests.support.edited_project import copied
-from tests.support.releases import FIRST, FIXTURES, RELEASES
+from tests.support.releases import FIRST, FIXTURES, LAST, RELEASES, drop_identical
 from tests.support.waiting import free_port, wait_until
 
 FIRST_PROGRAMS = FIXTURES / FIRST / "programs"
-COPIES = ("test_monitor.py", "locustfile.py", "monitor/app.py", "plataforma_de_mensajes/app.py")
+ADDED_ROUTE = """
+@app.get("/hello/<name>")
+def hello(name):
+    return {"hello": name}
+"""  # from docs/extending.md
 
 
-@pytest.fixture(scope="module", params=RELEASES[1:])
-def programs(request):
-    return FIXTURES / request.param / "programs"
+def read_role_files(release):
+    """Return the text of a release's launchers and other editable modules, by their path in the project."""
+    paths = (FIXTURES / release / "programs").glob("*.*.py.txt")
+    return {path.stem.replace(".", "/", 1): path.read_text() for path in paths}
+
+
+def find_last_alike(release):
+    """Return the last release with the same role files. One suite serves them all."""
+    return next(other for other in reversed(RELEASES) if read_role_files(other) == read_role_files(release))
+
+
+def each_distinct(name):
+    """Run a test with each distinct `program` of this name. `project` has the role files of its release."""
+    cases = []
+    for program in drop_identical(FIXTURES / release / "programs" / name for release in RELEASES[1:]):
+        release = program.parents[1].name
+        cases.append(pytest.param(find_last_alike(release), program, id=release))
+    return pytest.mark.parametrize(("project", "program"), cases, indirect=["project"], scope="module")
 
 
 @pytest.fixture(scope="module")
-def project(programs, tmp_path_factory):
-    """A running suite whose monitor and platform start from the released launchers."""
+def project(request, tmp_path_factory):
+    """A running suite with a release's role files in place of today's, and a route added to its `monitor/app.py`."""
     with copied(tmp_path_factory.mktemp("released")) as project:
-        for name in COPIES:
-            shutil.copy(programs / f"{name.replace('/', '.')}.txt", project.folder / name)
+        for name, text in read_role_files(request.param).items():
+            (project.folder / name).write_text(text)
+        project.append("monitor/app.py", ADDED_ROUTE)
         project.env["PYTHONPATH"] = str(project.folder)  # for `chaos`, which does not search the working directory
         project.up()
         yield project
-
-
-def list_releases_with_own(program):
-    """Of the releases that have the very same program, return only the last."""
-    by_content = {(FIXTURES / name / "programs" / program).read_bytes(): name for name in RELEASES[1:]}
-    return list(by_content.values())
 
 
 def latest_accounting(runs):
     return json.loads((runs / "summary.json").read_text())["accounting"]
 
 
-def test_the_released_availability_test_passes(project):
+@pytest.mark.parametrize("project", [name for name in RELEASES[1:] if find_last_alike(name) == name], indirect=True)
+def test_the_released_role_files_serve_an_added_route_and_carry_a_check_to_both_files(project):
+    assert project.get("/hello/Ana").json() == {"hello": "Ana"}
+    assert project.get("/status?wait=20").json()["status"] in ("available", "unavailable")
+    wait_until(lambda: "isponible" in project.read("call_center_status.txt"), 60)
+    wait_until(lambda: "Respuesta recibida" in project.read("logs.txt"), 60)
+
+
+@each_distinct("test_monitor.py.txt")
+def test_the_released_availability_test_passes(project, program):
+    shutil.copy(program, project.folder / "test_monitor.py")
     done = project.run("python test_monitor.py --threads 20 --requests 20 --pause 0")
     assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout + done.stderr
     assert "Número de peticiones con éxito: 400\n" in done.stdout
@@ -49,8 +73,9 @@ def test_the_released_availability_test_passes(project):
     assert project.run("python -m experimento verify").returncode == Exit.MET
 
 
-@pytest.mark.parametrize("programs", list_releases_with_own("locustfile.py.txt"), indirect=True, scope="module")
-def test_the_released_locustfile_writes_a_judged_run(project):
+@each_distinct("locustfile.py.txt")
+def test_the_released_locustfile_writes_a_judged_run(project, program):
+    shutil.copy(program, project.folder / "locustfile.py")
     options = f"--headless -H http://127.0.0.1:{project.port} -u 4 -r 4 -t 3s --run-folder locust-run"
     done = project.run(f"python -m locust -f locustfile.py {options}")
     assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout + done.stderr
@@ -58,7 +83,7 @@ def test_the_released_locustfile_writes_a_judged_run(project):
     assert latest_accounting(project.folder / "locust-run")["lost"]["count"] == 0
 
 
-@pytest.mark.parametrize("programs", RELEASES[-1:], indirect=True)
+@pytest.mark.parametrize("project", [LAST], indirect=True)
 def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
     for name in ("test_monitor.py", "locustfile.py"):
         shutil.copy(FIRST_PROGRAMS / f"{name}.txt", project.folder / f"first_{name}")
@@ -74,9 +99,9 @@ def test_the_load_scripts_of_the_first_release_write_reconciled_runs(project):
         assert accounting["clean"]
 
 
-@pytest.mark.parametrize("programs", list_releases_with_own("platform-kill.json"), indirect=True, scope="module")
-def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project, programs):
-    document = (programs / "platform-kill.json").read_text().replace("/srv/suite", str(project.folder))
+@each_distinct("platform-kill.json")
+def test_the_released_fault_file_kills_the_platform_and_loses_nothing(project, program):
+    document = program.read_text().replace("/srv/suite", str(project.folder))
     (project.folder / "fault.json").write_text(document)
     before = project.processes()["platform"].pid
     done = project.run("chaos --no-version-check --settings none.yaml run fault.json")

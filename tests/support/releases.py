@@ -11,10 +11,11 @@ from pathlib import Path
 import redis
 
 FIXTURES = Path(__file__).parents[1] / "fixtures"
-RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc", "6bb242ff", "b4398b67")
+RELEASES = ("789c1e5", "a53dd44", "bce1f6a", "853cafe3", "253683bc", "6bb242ff", "b4398b67", "0b31c024")
 FIRST, SECOND, *_, LAST = RELEASES
 DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`
 WITH_EVIDENCE = RELEASES[6:]  # those with `replay/`
+WITH_ALERTS = RELEASES[7:]  # those with `alerts/`
 
 
 def copy(release, folder):
@@ -22,11 +23,16 @@ def copy(release, folder):
     return Path(shutil.copytree(FIXTURES / release, folder / release))
 
 
+def drop_identical(paths):
+    """Of the files that have the very same content, return only the last."""
+    return list({path.read_bytes(): path for path in paths}.values())
+
+
 def document(release, name):
     return json.loads((FIXTURES / release / name).read_text(encoding="utf-8"))
 
 
-def fill_broker(release, url):
+def fill_broker(release, url, dump="broker.json"):
     """Write a release's keys into a broker, without expiry."""
     with redis.Redis.from_url(url) as client:
         writers = {
@@ -37,7 +43,7 @@ def fill_broker(release, url):
             "list": lambda key, value: client.rpush(key, *value),
             "set": lambda key, value: client.sadd(key, *value),
         }
-        for key, stored in document(release, "broker.json").items():
+        for key, stored in document(release, dump).items():
             writers[stored["type"]](key, stored["value"])
 
 

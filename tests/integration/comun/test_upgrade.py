@@ -11,9 +11,11 @@ import pytest
 from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
 from comun import store
+from comun.alerts.channels import channels
 from comun.alerts.watchdog import Watchdog
 from comun.config import targets_file
 from comun.config.settings import ROOT, Settings
+from comun.errors import StoreUnavailable
 from comun.formats import NewerFormat
 from comun.ids import new_id
 from comun.messages import Check, Status
@@ -31,8 +33,9 @@ from experimento.system.reading import read_system
 from monitor.counters import call_center
 from monitor.dashboard import history
 from tests.support import forks, releases
+from tests.support.inboxes import Sender, serving_inboxes
 from tests.support.monitor import Monitor
-from tests.support.releases import DOCUMENTED, FIRST, FIXTURES, RELEASES, SECOND
+from tests.support.releases import DOCUMENTED, FIRST, FIXTURES, RELEASES, SECOND, WITH_ALERTS
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
 
@@ -250,6 +253,45 @@ def test_an_open_alert_that_monitoring_stopped_is_taken_over(release, data, brok
     watchdog.start()
     watchdog.stop()  # this deletes the file unless an alert is open
     assert json.loads(state_file.read_text()) == releases.document(release, "var/watchdog.json")
+
+
+@pytest.fixture
+def inboxes(monkeypatch):
+    with serving_inboxes(monkeypatch) as inboxes:
+        yield inboxes
+
+
+def assert_only_those_who_lacked_it_got(inboxes, words):
+    """The recipients are named after what they did when the release sent the alert. Now all of them accept it."""
+    assert {recipient: len(texts) for recipient, texts in inboxes.texts.items()} == {"refusing": 1, "silent": 1}
+    assert all(words in text for (text,) in inboxes.texts.values()), inboxes.texts
+
+
+@pytest.mark.parametrize("release", WITH_ALERTS)
+def test_a_partly_delivered_alert_in_the_broker_goes_once_to_those_who_lack_it(release, broker_url, inboxes):
+    releases.fill_broker(release, broker_url, "alerts/broker.json")
+    channel = releases.document(release, "alerts/channel.json")
+    sender = Sender(broker_url, alert_urls=channel["url"])
+    sender.now = channel["dumped"]
+    sender.wait(7_200, step=30)
+    assert_only_those_who_lacked_it_got(inboxes, "backup")
+    assert not sender.backlog.list_deferred()
+
+
+@pytest.mark.parametrize("release", WITH_ALERTS)
+def test_a_partly_delivered_alert_of_the_watchdog_goes_once_to_those_who_lack_it(release, data, broker_url, inboxes):
+    def check_broker():
+        raise StoreUnavailable("still away")  # or a recovery could replace the alert
+
+    (backlog,) = data.glob("var/watchdog.*.pending")
+    settings = Settings(broker_url=broker_url, alert_urls=releases.document(release, "alerts/channel.json")["url"])
+    watchdog = Watchdog(settings, channels(settings), check_broker, data / "var" / "watchdog.json")
+    watchdog.start()
+    try:
+        wait_until(lambda: not backlog.exists(), 60)
+    finally:
+        watchdog.stop()
+    assert_only_those_who_lacked_it_got(inboxes, "broker")
 
 
 @pytest.mark.parametrize("release", [SECOND])
