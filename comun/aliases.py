@@ -6,7 +6,7 @@ Project code uses only the new ones. This module runs on old Pythons, because im
 """
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -73,11 +73,14 @@ def _find_new_spec(old_name: str) -> Any:
 
 
 def _add_old_names(module: ModuleType) -> None:
-    vars(module)["__getattr__"] = partial(_resolve_old_name, module.__name__)
+    own_getattr = vars(module).get("__getattr__")
+    vars(module)["__getattr__"] = partial(_resolve_old_name, module.__name__, own_getattr)
 
 
-def _resolve_old_name(module: str, name: str) -> Any:
+def _resolve_old_name(module: str, own_getattr: "Callable[[str], Any] | None", name: str) -> Any:
     if name not in RENAMED[module]:
+        if own_getattr:
+            return own_getattr(name)
         if module in MOVED:
             return getattr(import_module(MOVED[module]), name)
         raise AttributeError(f"module {module!r} has no attribute {name!r}")

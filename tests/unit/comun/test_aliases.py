@@ -76,6 +76,7 @@ def test_an_unknown_name_is_still_an_error():
         "from monitor.watching import alerts; import monitor.targets.alerts as new; assert alerts is new",
         "from receptor_de_callcenter.failures import chain",
         "from experimento.workload.cli_load import command",
+        "from experimento.faults.stock import early",  # a module with old names keeps its own `__getattr__`
     ],
 )
 def test_an_old_path_works_as_the_first_import(code):
