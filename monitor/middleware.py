@@ -254,7 +254,7 @@ def make_guard(
     allow_public: bool,
     hosts: Iterable[str] = (),
     heartbeat_tokens: Mapping[str, str] | None = None,
-    sites: Iterable[str] = (),
+    sites: Iterable[str] | None = None,
 ) -> Guard:
     """Return the access guard: a function that returns the HTTP error for a refused request, or None.
 
@@ -265,10 +265,12 @@ def make_guard(
     `heartbeat_tokens` maps the names of heartbeat targets to their own tokens, which may be empty. Such a token
     replaces the monitor's on that target's route, and opens no other.
 
-    `sites` are the hosts, besides a request's own, whose pages may ask for checks and report heartbeats.
+    `sites` are the hosts, besides a request's own, whose pages may ask for checks and report heartbeats. They
+    default to `hosts`.
     """
-    names = {"localhost", *(host.lower() for host in hosts)}
-    own_sites = {site.lower() for site in sites}
+    given_names = {host.lower() for host in hosts}
+    names = {"localhost", *given_names}
+    own_sites = given_names if sites is None else {site.lower() for site in sites}
 
     @lru_cache(1024)
     def is_ours(host: str) -> bool:
@@ -427,12 +429,13 @@ def _names_foreign_page(environ: Environ, own_sites: Container[str]) -> bool:
     Browsers send no fetch metadata over plain HTTP, except to loopback. A request with a Bearer token never counts,
     since a page cannot add one to a cross-site request. A Basic password is no excuse: the browser adds it by itself.
     """
-    pages = [page for header in ("HTTP_ORIGIN", "HTTP_REFERER") if (page := environ.get(header))]
-    if not pages or environ.get("HTTP_SEC_FETCH_SITE"):
+    origin = environ.get("HTTP_ORIGIN")
+    referer = environ.get("HTTP_REFERER")
+    if not (origin or referer) or environ.get("HTTP_SEC_FETCH_SITE"):
         return False
     if environ.get("HTTP_AUTHORIZATION", "").lower().startswith("bearer "):
         return False
-    return any(_is_foreign_page(page, environ.get("HTTP_HOST", ""), own_sites) for page in pages)
+    return any(_is_foreign_page(page, environ.get("HTTP_HOST", ""), own_sites) for page in (origin, referer) if page)
 
 
 def _is_foreign_page(url: str, host: str, own_sites: Container[str] = ()) -> bool:
