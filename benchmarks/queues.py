@@ -16,8 +16,8 @@ from benchmarks.stand import Stand
 from benchmarks.targets import PUNCTUAL, Arrivals, compute_phases, delays
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect
-from comun.config import targets_file
-from receptor_de_callcenter.probes.queue_task import RedisProbeTask
+from observatorio.probes.queue_task import RedisProbeTask
+from observatorio.watch import targets_file
 
 TASKS = 1_000  # of each kind, in each round
 _APPLICATION = """

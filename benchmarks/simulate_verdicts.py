@@ -44,7 +44,7 @@ from experimento.stats.verdict import (
     measure_progress,
 )
 from experimento.workload.load import ClosedModel
-from monitor.dashboard.availability import Sample, Share, judge_sample
+from observatorio.panel.availability import Sample, Share, judge_sample
 
 TARGET = 0.99
 SEED = 20_240

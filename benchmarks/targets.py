@@ -19,11 +19,11 @@ from benchmarks.figures import percentile
 from benchmarks.meter import Meter
 from benchmarks.scenarios import Say, alternate_checkouts
 from benchmarks.stand import BenchmarkFailed, Stand, free_port
-from comun.config import targets_file
 from comun.config.targets import Targets
 from comun.descriptors import raise_socket_limit
 from comun.installation import ROOT
-from monitor.targets.timetable import Timetable
+from observatorio.watch import targets_file
+from observatorio.watch.targets.timetable import Timetable
 
 HANGING = 10  # one target in this many hangs
 PUNCTUAL = 1.0  # seconds after its scheduled time within which a check must reach the server

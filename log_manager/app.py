@@ -9,7 +9,6 @@ from comun import dependencies
 
 dependencies.require()
 
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
@@ -17,6 +16,7 @@ from comun.store.outbox import Outbox
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
 from log_manager.tasks import Retention, claim_at_start, register
+from observatorio.watch import targets_file
 
 settings = Settings.load_or_exit()
 bus = Bus(settings, Role.LOGS)

@@ -20,22 +20,22 @@ from comun.log_lines import configure_log_format
 from comun.messages import Role
 from comun.messaging import queues
 from comun.messaging.code_watch import CodeWatch
+from comun.middleware import make_guard, protect
 from comun.store import heartbeat
 from comun.store import requirements as store_requirements
 from comun.store.target_calls import TargetCalls
-from monitor.dashboard import metrics, snapshot
-from monitor.dashboard.api import Sources, make_api
-from monitor.dashboard.panel import Panel
-from monitor.dashboard.run_process import RunProcess
-from monitor.dashboard.runs import Runs
-from monitor.dashboard.runs_api import RunSources, make_runs_api
-from monitor.dashboard.target_board import TargetBoard
-from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
-from monitor.middleware import make_guard, protect
 from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app, watch_routes
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings, targets
+from observatorio.panel import metrics, snapshot
+from observatorio.panel.api import Sources, make_api
+from observatorio.panel.panel import Panel
+from observatorio.panel.run_process import RunProcess
+from observatorio.panel.runs import Runs
+from observatorio.panel.runs_api import RunSources, make_runs_api
+from observatorio.panel.target_board import TargetBoard
+from observatorio.watch.job_calls import make_heartbeats, map_heartbeat_tokens
 
 __all__ = ["app", "application", "celery", "server"]
 

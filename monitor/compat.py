@@ -9,15 +9,15 @@ from prometheus_client import CollectorRegistry
 from comun.config.settings import Settings
 from comun.messages import DEADLINE, Check, Status
 from comun.messaging import queues
+from comun.middleware import Wsgi
 from comun.store import Command
-from monitor.counters.call_center import CounterStore, count_ended
-from monitor.counters.time_buckets import Chunk
-from monitor.dashboard import api, metrics
-from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot, read_snapshot
 from monitor.intake import Intake
-from monitor.middleware import Wsgi
-from monitor.observability import watcher
-from monitor.targets.alerts import Receptor
+from observatorio.counters.call_center import CounterStore, count_ended
+from observatorio.counters.time_buckets import Chunk
+from observatorio.panel import api, metrics
+from observatorio.panel.snapshot import Snapshot, make_empty_snapshot, read_snapshot
+from observatorio.watch import watcher
+from observatorio.watch.targets.alerts import Receptor
 
 
 class Figures(CounterStore):

@@ -16,10 +16,10 @@ from comun.ids import requested_at
 from comun.messages import Check, Hop, Route, Status, make_requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
+from comun.store.lease import Lease
 from comun.store.outbox import Outbox, Pending
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, start_periodic
-from monitor.lease import Lease
 from monitor.results import Counting, Results
 
 log = logging.getLogger(__name__)

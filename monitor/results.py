@@ -15,7 +15,7 @@ from comun.store.script import Script
 
 
 class Counting(Protocol):
-    """The interface through which the request path reports counts to `monitor.counters`."""
+    """The interface through which the request path reports counts to `observatorio.counters`."""
 
     def accepted(self, checks: Iterable[Check]) -> list[Command]:
         """Return the Redis commands that count accepted checks; they run atomically with the outbox write."""

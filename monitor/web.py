@@ -21,12 +21,12 @@ from comun.ids import get_key, parse_id
 from comun.ledger_format import format_lines
 from comun.messages import Check, Status
 from comun.messaging.code_watch import CodeWatch
+from comun.middleware import build_accepted_response, build_problem_response, code_watches, handle_error
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
 from comun.text import clean
 from monitor.check_view import Accept, CheckView, Query, read_query
 from monitor.intake import Intake
-from monitor.middleware import build_accepted_response, build_problem_response, code_watches, handle_error
 from monitor.results import Results
 
 __all__ = [

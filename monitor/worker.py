@@ -1,21 +1,21 @@
 """Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
 
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
-from monitor.observability.telemetry import make_tracer
-from monitor.observability.watcher import Watcher
 from monitor.resend import Resender
 from monitor.results import Results
-from monitor.targets import notify
-from monitor.targets.journal import Journal
-from monitor.targets.schedule import Scheduler, TargetScheduler
 from monitor.tasks import register
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
+from observatorio.watch import targets_file
+from observatorio.watch.targets import notify
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.targets.schedule import Scheduler, TargetScheduler
+from observatorio.watch.telemetry import make_tracer
+from observatorio.watch.watcher import Watcher
 
 settings = Settings.load_or_exit()
 targets = targets_file.load_or_exit(settings)
@@ -38,7 +38,7 @@ bus.when_ready(TargetScheduler(targets, intake.accept_for, watcher.lease, bus.st
 for name, deliver in channels.items():
     bus.when_ready(notify.Notifier(name, deliver, journal, watcher.lease, watcher.has_checked_channels).start)
 if (channels or settings.alert_ping_url) and not notify.is_supervised(settings):
-    from comun.alerts.watchdog import make_worker_watchdog
+    from observatorio.watch.alerts.watchdog import make_worker_watchdog
 
     bus.when_ready(make_worker_watchdog(settings, bus.queues.is_busy).start)
 celery = bus.celery

@@ -7,9 +7,9 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import DEFAULT, Target
 from comun.messages import Status
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import FunctionProbe
-from receptor_de_callcenter.probes.base import MAX_STUCK_THREADS
+from observatorio.probes import FunctionProbe
+from observatorio.probes.base import MAX_STUCK_THREADS
+from observatorio.probes.probe_queue import ProbeQueue
 
 SLACK = 0.5  # a released name; a batch needs no extra time, because each call has its own timeout
 MOST_LOST = MAX_STUCK_THREADS  # maximum hung threads; at this limit, probing stops

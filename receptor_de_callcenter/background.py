@@ -16,8 +16,8 @@ from comun.ids import get_key
 from comun.messages import Check, Reading, Status, add_reading, make_failed
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probe_queue import ProbeQueue
+from observatorio.probes.failures import Failure
+from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.registered import Unanswered
 
 RENEWAL = 1.0  # seconds between renewals of the leases

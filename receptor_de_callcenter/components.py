@@ -5,10 +5,10 @@ from collections.abc import Callable, Mapping
 from comun.causes import Code
 from comun.config.receptor_model import WEB, Component, Model
 from comun.config.targets import DEFAULT, Conditions, Target
-from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import build_probe
-from receptor_de_callcenter.probes.base import MAX_STUCK_THREADS
+from observatorio.probes import build_probe
+from observatorio.probes.base import MAX_STUCK_THREADS
+from observatorio.probes.cause_log import CauseLog
+from observatorio.probes.probe_queue import ProbeQueue
 
 Ask = Callable[[str], bool]
 

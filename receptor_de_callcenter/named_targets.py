@@ -19,12 +19,12 @@ from comun.ids import get_key
 from comun.messages import Check
 from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
+from observatorio.probes import Probe, SimulatedProbe, build_probe, simulated_cause
+from observatorio.probes.cause_log import CauseLog
+from observatorio.probes.failures import Failure
+from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.availability import simulate_response
 from receptor_de_callcenter.background import with_answer
-from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import Probe, SimulatedProbe, build_probe, simulated_cause
 
 log = logging.getLogger(__name__)
 SHARE_AFTER = 2.0  # seconds of waiting for a probe after which a target's checks share one

@@ -14,10 +14,10 @@ from comun.config.targets import CeleryQueue, Heartbeat, Target
 from comun.errors import ConfigurationError
 from comun.installation import WORK_DIR
 from comun.messages import Reading
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import SimulatedProbe, build_probe
-from receptor_de_callcenter.probes.queue_once import CheckOutcome, check_queues_once
+from observatorio.probes import SimulatedProbe, build_probe
+from observatorio.probes.failures import Failure
+from observatorio.probes.probe_queue import ProbeQueue
+from observatorio.probes.queue_once import CheckOutcome, check_queues_once
 
 __all__ = ["CheckOutcome", "check_once"]
 

@@ -12,8 +12,8 @@ from comun.i18n.language import _, use_session_language
 from comun.messages import Status
 from comun.messaging.code_watch import CodeWatch, locate_function
 from comun.store.role_errors import ErrorKind
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probes.base import MAX_STUCK_THREADS, BlockingProbe
+from observatorio.probes.base import MAX_STUCK_THREADS, BlockingProbe
+from observatorio.probes.failures import Failure
 
 WINDOW = 5.0  # seconds over which a serial function's load is measured
 SATURATED = 0.9  # share of that time from which checks must be waiting for it

@@ -6,9 +6,9 @@ import time
 from comun.causes import SIMULATED, Cause, Code
 from comun.config.receptor_model import Model
 from comun.messages import Status
+from observatorio.probes.base import Probe
+from observatorio.probes.failures import Failure
 from receptor_de_callcenter.availability import simulate_response
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probes.base import Probe
 
 MALFORMED = Cause(Code.PROTOCOL, "malformed")  # the simulated option of that name
 

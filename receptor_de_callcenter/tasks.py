@@ -10,13 +10,13 @@ from typing import Any
 
 from celery import signals
 
-from comun.config import targets_file
 from comun.i18n.language import _, use_session_language
 from comun.ids import get_key
 from comun.messages import Check, Route
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import BEAT_FIELD
+from observatorio.watch import targets_file
 from receptor_de_callcenter.availability import AnswerModel
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.components import Ask

@@ -47,7 +47,10 @@ KINDS = (
     Kind(
         PAGES,
         "en",
-        ((ROOT, "monitor/static/*.js", "javascript"), (ROOT, "experimento/reports/templates/*.js", "javascript")),
+        (
+            (ROOT, "observatorio/panel/static/*.js", "javascript"),
+            (ROOT, "experimento/reports/templates/*.js", "javascript"),
+        ),
     ),
     Kind(CLICKS, "es", ((Path(click.__file__).parent, "*.py", "python"),)),
 )

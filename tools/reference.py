@@ -18,7 +18,6 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
 from comun.causes import Code
-from comun.config import target_table
 from comun.config.settings import ROOT, Settings
 from comun.i18n import language
 from comun.i18n.language import _
@@ -27,6 +26,7 @@ from experimento.__main__ import PURPOSES
 from experimento.causes.catalogue import Diagnosis
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import Experiment
+from observatorio.watch import target_table
 
 FOLDERS = {"en": ROOT / "docs", "es": ROOT / "docs" / "es"}
 GENERATED = re.compile(r"^(<!-- generated: ([\w-]+) -->\n).*?^(<!-- end -->)$", re.MULTILINE | re.DOTALL)

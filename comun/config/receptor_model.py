@@ -22,7 +22,7 @@ from comun.secrets import mask_url
 
 WEB = ("http", "https")
 QUEUE = "queue"  # the one kind that no URL selects
-PROBE_MODULES = {  # URL scheme → its module in `receptor_de_callcenter.probes`
+PROBE_MODULES = {  # URL scheme → its module in `observatorio.probes`
     "http": "http",
     "https": "http",
     "tcp": "tcp",

@@ -45,7 +45,7 @@ _PLUMBING = (
     "comun.messaging.",
     "comun.store.",
     "monitor.check_view",
-    "monitor.middleware",
+    "comun.middleware",
     "experimento.",
     "__main__",
 )

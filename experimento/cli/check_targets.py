@@ -8,7 +8,6 @@ from pathlib import Path
 import click
 
 from comun.causes import Code
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.config.targets import Target, compose_name
 from comun.errors import ConfigurationError
@@ -18,6 +17,7 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.output.terminal import Paint, echo, make_painter, plain
 from experimento.stats.formatting import format_duration
+from observatorio.watch import targets_file
 from receptor_de_callcenter.once import CheckOutcome, check_once
 
 NAGIOS_STATES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")  # by exit code

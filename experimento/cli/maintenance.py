@@ -9,8 +9,7 @@ import click
 import redis
 
 from comun import store
-from comun.alerts.wording import format_local_time
-from comun.config import durations, targets_file
+from comun.config import durations
 from comun.config.settings import Settings
 from comun.config.targets import compose_name
 from comun.errors import ConfigurationError
@@ -23,6 +22,8 @@ from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.output.terminal import echo
 from experimento.supervision import running
+from observatorio.watch import targets_file
+from observatorio.watch.alerts.wording import format_local_time
 
 LONGEST = 30 * 86_400.0  # seconds
 

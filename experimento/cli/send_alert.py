@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 
-from comun.alerts.channels import channels
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
@@ -12,6 +11,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import echo
 from experimento.supervision.alert_trial import Delivery, ask_suite, send_test_alert
 from experimento.supervision.running import read_supervised
+from observatorio.watch.alerts.channels import channels
 
 
 @localized.command(

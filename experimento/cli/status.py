@@ -6,8 +6,6 @@ from contextlib import suppress
 import redis
 
 from comun import store
-from comun.alerts.health import read_failures
-from comun.alerts.wording import PARTIAL, STOPPAGES
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.figures import count
@@ -25,6 +23,8 @@ from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error
 from experimento.supervision.table import build_process_table
 from experimento.system.suite_address import is_closed_local_port
+from observatorio.watch.alerts.health import read_failures
+from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
 
 
 @localized.command(

@@ -10,10 +10,6 @@ from typing import Any
 import click
 
 from comun import logs_claim, store
-from comun.alerts.channels import Deliver, channels
-from comun.alerts.failed_start import alert_failed_start
-from comun.alerts.refusal import RefusalJudge
-from comun.alerts.watchdog import Watchdog
 from comun.config.settings import Settings, is_configured
 from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
@@ -37,6 +33,10 @@ from experimento.supervision.running import build_monitor_url
 from experimento.supervision.startup_checks import apply_overrides, claim_port, claim_var_dir, require_posix
 from experimento.supervision.supervisor import Watcher
 from experimento.supervision.targets_keeper import TargetsKeeper
+from observatorio.watch.alerts.channels import Deliver, channels
+from observatorio.watch.alerts.failed_start import alert_failed_start
+from observatorio.watch.alerts.refusal import RefusalJudge
+from observatorio.watch.alerts.watchdog import Watchdog
 
 __all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 

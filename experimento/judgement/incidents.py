@@ -11,7 +11,6 @@ import numpy as np
 
 from comun import causes
 from comun.i18n.language import _
-from comun.incidents import Incident, compute_reliability
 from comun.messages import Status
 from comun.text import clean
 from experimento.judgement.measures import Measures
@@ -19,6 +18,7 @@ from experimento.judgement.models import IncidentEntry, Incidents, Reliability
 from experimento.runs.detection import MonitorIncident, Observations
 from experimento.runs.latency import END_TO_END
 from experimento.runs.run_folder import Run
+from observatorio.watch.incidents import Incident, compute_reliability
 
 CALL_CENTER = "default"  # the name of the default target
 _FALSE_STREAK = 0.001  # probability that independent failures give a run a streak that counts as an incident

@@ -348,7 +348,7 @@ class IncidentEntry(TypedDict):
 
 
 class Reliability(TypedDict):
-    """The mean times of one target's incidents, as `comun.incidents.compute_reliability` defines them."""
+    """The mean times of one target's incidents, as `observatorio.watch.incidents.compute_reliability` defines them."""
 
     target: str
     incidents: int

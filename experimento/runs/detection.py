@@ -120,7 +120,7 @@ class MonitorIncident(TypedDict):
     first_failure: Integer
     detected: Integer | None
     recovered: Integer | None  # None: still open at the end of the run
-    # Durations as in `comun.incidents.Incident`; older runs lack them.
+    # Durations as in `observatorio.watch.incidents.Incident`; older runs lack them.
     unobserved: NotRequired[Integer | None]
     uptime_before: NotRequired[Integer | None]
     removed: NotRequired[bool]  # the target stopped being watched at `recovered`

@@ -12,13 +12,13 @@ from contextlib import suppress
 from pathlib import Path
 
 from comun import files
-from comun.alerts.channels import FAILURES, Deliver, channels, describe
-from comun.alerts.wording import build_message
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.store.retry import Loop
 from experimento.supervision.running import is_alive
+from observatorio.watch.alerts.channels import FAILURES, Deliver, channels, describe
+from observatorio.watch.alerts.wording import build_message
 
 REQUEST = "test-alert-{}.request"  # named after the PID that asks
 TICK = 0.5  # seconds between the suite's polls

@@ -27,11 +27,16 @@ _CELERY = (  # a worker imports most of these only as it starts
 )
 _BUS = ("comun.messaging.bus", "comun.messaging.redis_transport", "comun.store.receptor_choice")
 _MONITOR = (
-    *("monitor.dashboard.api", "monitor.dashboard.runs_api", "monitor.heartbeats", "monitor.serving.asgi"),
-    *("monitor.observability.watcher", "monitor.resend", "monitor.targets.notify", "monitor.targets.schedule"),
+    *("observatorio.panel.api", "observatorio.panel.runs_api", "observatorio.watch.job_calls", "monitor.serving.asgi"),
+    *(
+        "observatorio.watch.watcher",
+        "monitor.resend",
+        "observatorio.watch.targets.notify",
+        "observatorio.watch.targets.schedule",
+    ),
 )
 _WORKER = (*_CELERY, *_POOLS, *_STORE, *_BUS)
-_TARGETS = ("comun.config.target_table",)  # the reader of the targets file, with pydantic
+_TARGETS = ("observatorio.watch.target_table",)  # the reader of the targets file, with pydantic
 _API = (*_WORKER, "granian.cli", *_MONITOR)
 
 

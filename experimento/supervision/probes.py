@@ -11,7 +11,6 @@ from urllib.parse import urlsplit
 import redis
 
 from comun import store
-from comun.alerts.health import ChannelFailure, read_failures
 from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
 from comun.messaging import queues
@@ -22,6 +21,7 @@ from comun.store.outbox import Outbox
 from comun.store.service_states import ServiceReport, write_services
 from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
+from observatorio.watch.alerts.health import ChannelFailure, read_failures
 
 
 class WorkSnapshot(NamedTuple):

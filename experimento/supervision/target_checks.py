@@ -13,7 +13,6 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from comun.config import targets_file
 from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from comun.config.targets import CeleryQueue, Targets
@@ -21,6 +20,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
 from comun.text import clean
+from observatorio.watch import targets_file
 
 IMPORT_TIMEOUT = 20.0  # seconds; a slower import is left to the receptor
 

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import redis
 
 from comun import files, store
-from comun.config import discovery, receptor_model, targets_file
+from comun.config import discovery, receptor_model
 from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Targets
@@ -20,6 +20,7 @@ from comun.inputs import toml_reader, variables
 from comun.store import monitoring
 from comun.store.retry import Loop
 from experimento.supervision import target_checks, target_status
+from observatorio.watch import targets_file
 
 TICK = 0.5  # seconds between polls; a file is read once it has not changed for that long
 RETRY = 30.0  # seconds after which a refused file is validated again: a module or a secret's file may have appeared

@@ -16,7 +16,7 @@ from string import punctuation
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
-from monitor.middleware import Environ, Wsgi
+from comun.middleware import Environ, Wsgi
 from monitor.serving.threads import ThreadPool
 
 log = logging.getLogger(__name__)

@@ -21,9 +21,9 @@ from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
 from comun.i18n.language import _
+from comun.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, handle_error, wrap_wsgi
 from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView, Query
 from monitor.intake import Intake
-from monitor.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, handle_error, wrap_wsgi
 
 log = logging.getLogger(__name__)
 _NO_QUERY: Query = MappingProxyType({})

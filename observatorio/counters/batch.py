@@ -7,8 +7,8 @@ from operator import floordiv, sub
 from typing import NamedTuple
 
 from comun.messages import LEGS, Check, Status
-from monitor.counters.latency import BUCKETS, find_bins, find_buckets
-from monitor.counters.time_buckets import Count, Increments
+from observatorio.counters.latency import BUCKETS, find_bins, find_buckets
+from observatorio.counters.time_buckets import Count, Increments
 
 
 class Aggregate(NamedTuple):

@@ -12,10 +12,10 @@ from comun.ids import DEFAULT_KEY, get_key, requested_at
 from comun.messages import DEADLINE, Check
 from comun.store import UNNUMBERED, Command, Write, Writer, maintenance
 from comun.store.retry import Loop
-from monitor.counters import named as target_counters
-from monitor.counters.call_center import CounterStore, count_accepted, count_ended
-from monitor.counters.named import TargetIncrements
-from monitor.counters.time_buckets import Count, Increments
+from observatorio.counters import named as target_counters
+from observatorio.counters.call_center import CounterStore, count_accepted, count_ended
+from observatorio.counters.named import TargetIncrements
+from observatorio.counters.time_buckets import Count, Increments
 
 PERIOD = 0.5  # seconds between flushes; a killed process loses its unflushed counts
 MAX_BUFFERED_SECONDS = 3_600  # seconds of counts kept while the broker is unavailable

@@ -16,8 +16,8 @@ from comun import store
 from comun.messages import LEGS, Check, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
-from monitor.counters.batch import aggregate_batch
-from monitor.counters.commands import (
+from observatorio.counters.batch import aggregate_batch
+from observatorio.counters.commands import (
     decode_check,
     encode_check,
     get_bytes,
@@ -26,8 +26,8 @@ from monitor.counters.commands import (
     make_chunk_key,
     push_items,
 )
-from monitor.counters.latency import BUCKETS
-from monitor.counters.time_buckets import (
+from observatorio.counters.latency import BUCKETS
+from observatorio.counters.time_buckets import (
     LEVELS,
     Chunk,
     Count,

@@ -7,8 +7,8 @@ from redis.client import NEVER_DECODE, Pipeline
 from comun.ids import parse_id
 from comun.messages import Check
 from comun.store import Command
-from monitor.counters.time_buckets import Chunk, ChunkIncrements
 from monitor.results import decode_result, encode_result
+from observatorio.counters.time_buckets import Chunk, ChunkIncrements
 
 COUNTERS_PER_COMMAND = 500  # counters per BITFIELD command; Lua's stack holds 8,000 values
 ITEMS_PER_COMMAND = 1_000  # list entries per command, for the same reason

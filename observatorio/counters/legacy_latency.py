@@ -5,8 +5,8 @@ The histograms are merged with the sketches on read, so the store needs no migra
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from monitor.counters.latency import BOUNDS, find_buckets, get_upper_bound
-from monitor.counters.time_buckets import WIDTH, Chunk, Count, Span, sum_counters
+from observatorio.counters.latency import BOUNDS, find_buckets, get_upper_bound
+from observatorio.counters.time_buckets import WIDTH, Chunk, Count, Span, sum_counters
 
 _WEIGHT = 1_000  # per check, so that a bin with few checks can still be spread over the sketch's buckets
 _FIRST_BIN = len(Count) - Count.LATE  # the positions of the bins up to 1 ms now hold other counters

@@ -9,8 +9,8 @@ from comun import store
 from comun.ids import get_key
 from comun.messages import Check, Status
 from comun.store import Command, entries
-from monitor.counters import named_layout
-from monitor.counters.commands import (
+from observatorio.counters import named_layout
+from observatorio.counters.commands import (
     decode_check,
     encode_check,
     get_bytes,
@@ -18,7 +18,7 @@ from monitor.counters.commands import (
     make_chunk_key,
     push_items,
 )
-from monitor.counters.time_buckets import Chunk, Count
+from observatorio.counters.time_buckets import Chunk, Count
 
 RECENT = 20  # checks kept per target, and as many failed ones
 RETENTION = 30 * 86_400  # seconds after its last answer at which a removed target's data is deleted

@@ -7,7 +7,7 @@ with the rare counters last, so that a target that never uses them does not stor
 from array import array
 from collections.abc import Mapping, Sequence
 
-from monitor.counters.time_buckets import WIDTH, ChunkIncrements, Count, Level, locate_increments, unpack_sketches
+from observatorio.counters.time_buckets import WIDTH, ChunkIncrements, Count, Level, locate_increments, unpack_sketches
 
 MINUTE = Level("m", 60, 60, 6 * 3_600 + 120)  # the longer burn rate window, from the start of its first minute
 HOUR = Level("h", 3_600, 48, 8 * 86_400)

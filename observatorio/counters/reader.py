@@ -7,10 +7,10 @@ import redis
 
 from comun.ids import DEFAULT_KEY
 from comun.messages import Check, Status
-from monitor.counters import named_layout
-from monitor.counters.call_center import CounterStore
-from monitor.counters.named import TargetCounters
-from monitor.counters.time_buckets import Chunk, Level
+from observatorio.counters import named_layout
+from observatorio.counters.call_center import CounterStore
+from observatorio.counters.named import TargetCounters
+from observatorio.counters.time_buckets import Chunk, Level
 
 Chunks = Mapping[Chunk, Sequence[int]]
 

@@ -11,7 +11,7 @@ from enum import IntEnum
 from itertools import pairwise
 from typing import NamedTuple
 
-from monitor.counters.latency import BINS, BUCKETS
+from observatorio.counters.latency import BINS, BUCKETS
 
 
 class Count(IntEnum):

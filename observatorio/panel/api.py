@@ -16,18 +16,18 @@ from comun.i18n.language import _
 from comun.ids import get_key, requested_at
 from comun.messages import DEADLINE, Check, Status
 from comun.store.outbox import Outbox
-from monitor.counters.call_center import RECENT, CounterStore
-from monitor.dashboard import badges, history, pages, query, targets_api
-from monitor.dashboard.availability import Share
-from monitor.dashboard.metrics import TargetCollector
-from monitor.dashboard.openapi import get_document
-from monitor.dashboard.panel import Panel
-from monitor.dashboard.panel_state import describe_check
-from monitor.dashboard.responses import METRICS
-from monitor.dashboard.target_board import TargetBoard
-from monitor.targets.journal import Journal
-from monitor.targets.roster import WatchedTarget
 from monitor.web import allow_parameters
+from observatorio.counters.call_center import RECENT, CounterStore
+from observatorio.panel import badges, history, pages, query, targets_api
+from observatorio.panel.availability import Share
+from observatorio.panel.metrics import TargetCollector
+from observatorio.panel.openapi import get_document
+from observatorio.panel.panel import Panel
+from observatorio.panel.panel_state import describe_check
+from observatorio.panel.responses import METRICS
+from observatorio.panel.target_board import TargetBoard
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.targets.roster import WatchedTarget
 
 IN_FLIGHT_SAMPLE = 2_000  # the newest checks in flight, among which those of one target are sought
 

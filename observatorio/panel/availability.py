@@ -11,9 +11,9 @@ from typing import NamedTuple
 from comun.messages import DEADLINE
 from comun.stats.intervals import ALPHA
 from comun.stats.sequential import FAR_MORE, Evidence
-from monitor.counters.time_buckets import LEVELS, Chunk, Count, Level, Span, cover_range, list_series, sum_counters
-from monitor.dashboard import responses
-from monitor.dashboard.intervals import compute_exact_interval
+from observatorio.counters.time_buckets import LEVELS, Chunk, Count, Level, Span, cover_range, list_series, sum_counters
+from observatorio.panel import responses
+from observatorio.panel.intervals import compute_exact_interval
 
 WINDOWS = {"1m": 60, "5m": 300, "1h": 3_600, "24h": 86_400}
 VERDICT_WINDOWS = ("5m", "1h", "24h")  # windows on which a verdict may be based, shortest first

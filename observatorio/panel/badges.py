@@ -4,8 +4,8 @@ from html import escape
 
 from comun.i18n.figures import THIN, percent
 from comun.i18n.language import _
-from monitor.dashboard import responses
-from monitor.dashboard.availability import Share
+from observatorio.panel import responses
+from observatorio.panel.availability import Share
 
 CHARACTER = 6.2  # average character width in pixels of 11 px Verdana; textLength fits the text to it
 COLOURS = {"met": "#2a7f3f", "inconclusive": "#8a6100", "not_met": "#b3261e", "none": "#6b7280"}

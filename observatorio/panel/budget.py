@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 from comun.messages import DEADLINE
 from comun.stats.intervals import Interval
-from monitor.counters.time_buckets import LEVELS, Chunk, Level, find_finest_level, list_chunks
-from monitor.dashboard import responses
-from monitor.dashboard.availability import Share, Window, WindowFigures, measure_window, plan_window
-from monitor.dashboard.intervals import compute_exact_interval
+from observatorio.counters.time_buckets import LEVELS, Chunk, Level, find_finest_level, list_chunks
+from observatorio.panel import responses
+from observatorio.panel.availability import Share, Window, WindowFigures, measure_window, plan_window
+from observatorio.panel.intervals import compute_exact_interval
 
 DAY = 86_400
 WINDOWS = {"7d": 7 * DAY, "30d": 30 * DAY}

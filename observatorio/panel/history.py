@@ -5,12 +5,11 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple, cast
 
 from comun.config.targets import DEFAULT
-from comun.incidents import Incident
 from comun.inputs import quantities
 from comun.messages import DEADLINE, Status
-from monitor.counters.latency import compute_percentiles_ms
-from monitor.counters.legacy_latency import add_legacy_histograms
-from monitor.counters.time_buckets import (
+from observatorio.counters.latency import compute_percentiles_ms
+from observatorio.counters.legacy_latency import add_legacy_histograms
+from observatorio.counters.time_buckets import (
     LEVELS,
     Chunk,
     Count,
@@ -21,9 +20,10 @@ from monitor.counters.time_buckets import (
     list_series,
     merge_sketches,
 )
-from monitor.dashboard import responses
-from monitor.dashboard.availability import Window, measure_window, plan_window
-from monitor.targets.events import Event, describe_event
+from observatorio.panel import responses
+from observatorio.panel.availability import Window, measure_window, plan_window
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets.events import Event, describe_event
 
 UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
 LONGEST = UNITS["y"]

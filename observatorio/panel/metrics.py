@@ -14,16 +14,16 @@ from prometheus_client.registry import Collector
 
 from comun import store
 from comun.errors import StoreUnavailable
-from comun.incidents import compute_reliability
 from comun.messages import DEADLINE, LEGS, Status
 from comun.store.heartbeat import filter_running
-from monitor.counters.latency import BINS, BOUNDS
-from monitor.dashboard import budget, target_metrics
-from monitor.dashboard.panel import Read
-from monitor.dashboard.snapshot import Snapshot, compute_queue_age, count_refused_commands
-from monitor.dashboard.target_board import TargetBoard
-from monitor.targets.events import ROLES
-from monitor.targets.roster import WatchedTarget
+from observatorio.counters.latency import BINS, BOUNDS
+from observatorio.panel import budget, target_metrics
+from observatorio.panel.panel import Read
+from observatorio.panel.snapshot import Snapshot, compute_queue_age, count_refused_commands
+from observatorio.panel.target_board import TargetBoard
+from observatorio.watch.incidents import compute_reliability
+from observatorio.watch.targets.events import ROLES
+from observatorio.watch.targets.roster import WatchedTarget
 
 LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]
 

@@ -6,15 +6,15 @@ from typing import Any
 
 from comun.i18n.language import LANGUAGES, N_, _, current, use_language
 from comun.messages import Status
-from monitor.counters.call_center import RECENT
-from monitor.dashboard import responses, targets_api
-from monitor.dashboard.history import WINDOW_PATTERN
-from monitor.dashboard.query import MAX_EPOCH_SECOND
-from monitor.dashboard.responses import DESCRIPTIONS, ID_DESCRIPTION, METRICS, TARGET_STATES, UUID_PATTERN
-from monitor.dashboard.runs import FOLDER
-from monitor.dashboard.schemas import build_components, build_ref
-from monitor.targets.storage import MAX_INCIDENTS
 from monitor.web import MAX_WAITERS
+from observatorio.counters.call_center import RECENT
+from observatorio.panel import responses, targets_api
+from observatorio.panel.history import WINDOW_PATTERN
+from observatorio.panel.query import MAX_EPOCH_SECOND
+from observatorio.panel.responses import DESCRIPTIONS, ID_DESCRIPTION, METRICS, TARGET_STATES, UUID_PATTERN
+from observatorio.panel.runs import FOLDER
+from observatorio.panel.schemas import build_components, build_ref
+from observatorio.watch.targets.storage import MAX_INCIDENTS
 
 Json = dict[str, Any]
 STRING: Json = {"type": "string"}

@@ -7,9 +7,9 @@ from flask import Response, after_this_request, render_template
 from comun.causes import JOB_TEXTS, Code
 from comun.i18n.figures import percent
 from comun.i18n.language import LANGUAGES, _, command, current, load_page_translations
-from monitor.dashboard.openapi import describe_allowed_values, get_document, name_response_type
-from monitor.dashboard.panel_state import STATIONS
-from monitor.middleware import HEADERS
+from comun.middleware import HEADERS
+from observatorio.panel.openapi import describe_allowed_values, get_document, name_response_type
+from observatorio.panel.panel_state import STATIONS
 
 NAMES = {"es": "Español", "en": "English"}  # each language's name in that language
 

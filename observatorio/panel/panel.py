@@ -14,12 +14,12 @@ from typing import Any
 from comun.errors import StoreUnavailable
 from comun.i18n.language import current
 from comun.messages import DEADLINE
-from monitor.counters.time_buckets import Chunk
-from monitor.dashboard import responses
-from monitor.dashboard.panel_state import PanelPlan, build_state, plan_panel
-from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot
-from monitor.dashboard.target_board import TargetBoard
-from monitor.dashboard.target_rows import Overview
+from observatorio.counters.time_buckets import Chunk
+from observatorio.panel import responses
+from observatorio.panel.panel_state import PanelPlan, build_state, plan_panel
+from observatorio.panel.snapshot import Snapshot, make_empty_snapshot
+from observatorio.panel.target_board import TargetBoard
+from observatorio.panel.target_rows import Overview
 
 CACHE_SECONDS = 0.4  # seconds for which a state is cached
 RETRY_SECONDS = 2.0  # seconds before an unavailable broker is tried again

@@ -11,10 +11,10 @@ from comun.ids import get_key
 from comun.ledger_format import format_events
 from comun.messages import DEADLINE, LEGS, PATH_HOPS, Check, Hop, Role, Route, Status
 from comun.store.heartbeat import filter_running, is_running
-from monitor.counters.latency import BUCKETS, compute_percentiles_ms
-from monitor.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters
-from monitor.dashboard import responses
-from monitor.dashboard.availability import (
+from observatorio.counters.latency import BUCKETS, compute_percentiles_ms
+from observatorio.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters
+from observatorio.panel import responses
+from observatorio.panel.availability import (
     VERDICT_WINDOWS,
     WINDOWS,
     Window,
@@ -25,9 +25,9 @@ from monitor.dashboard.availability import (
     plan_window,
     sample_window,
 )
-from monitor.dashboard.history import format_event
-from monitor.dashboard.snapshot import RECENT_ITEMS, Snapshot, compute_queue_age, count_refused_commands
-from monitor.dashboard.target_rows import Overview, build_summary
+from observatorio.panel.history import format_event
+from observatorio.panel.snapshot import RECENT_ITEMS, Snapshot, compute_queue_age, count_refused_commands
+from observatorio.panel.target_rows import Overview, build_summary
 
 VERSION = 1
 TIMELINE = 300  # seconds

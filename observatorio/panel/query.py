@@ -7,8 +7,8 @@ from werkzeug.exceptions import BadRequest, NotFound
 
 from comun.i18n.language import LANGUAGES, _
 from comun.messages import Status
-from monitor.dashboard import history
-from monitor.targets.roster import WatchedTarget
+from observatorio.panel import history
+from observatorio.watch.targets.roster import WatchedTarget
 
 MAX_EPOCH_SECOND = 4_102_444_800  # the year 2100, epoch seconds
 

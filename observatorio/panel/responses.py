@@ -8,9 +8,9 @@ from typing_extensions import TypedDict  # pydantic cannot read those of `typing
 from comun import run_names
 from comun.causes import CauseJson
 from comun.i18n.language import N_
-from comun.incidents import IncidentJson, Reliability
 from comun.json_types import Amount, Count, Keywords, Ratio
 from comun.messages import Status
+from observatorio.watch.incidents import IncidentJson, Reliability
 
 T = TypeVar("T")
 MICROSECONDS = "([0-2][0-9a-f]{2}|3([0-9a-d][0-9a-f]|e[0-7]))"  # 0 to 999, see comun/ids.py

@@ -24,8 +24,8 @@ from comun.inputs.text_reader import MIB, TooLarge
 from comun.installation import WORK_DIR, python_command
 from comun.run_names import is_folder_name
 from comun.text import clean
-from monitor.dashboard import responses
-from monitor.dashboard.runs import SUMMARY
+from observatorio.panel import responses
+from observatorio.panel.runs import SUMMARY
 
 PLAN = "run.json"  # in the run's folder; records when the last request ended
 COMPARISON_TIMEOUT = 60.0  # seconds a comparison may take

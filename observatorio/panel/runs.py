@@ -18,8 +18,8 @@ from comun import files, run_names
 from comun.formats import SUMMARY_VERSION
 from comun.inputs.text_reader import TooLarge
 from comun.text import clean
-from monitor.dashboard import responses
-from monitor.dashboard.responses import REQUIREMENT_KINDS, VERDICTS
+from observatorio.panel import responses
+from observatorio.panel.responses import REQUIREMENT_KINDS, VERDICTS
 
 log = logging.getLogger(__name__)
 

@@ -9,12 +9,12 @@ from werkzeug.exceptions import BadRequest, Conflict, NotFound, RequestEntityToo
 from comun import run_names
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from monitor.dashboard import query, responses
-from monitor.dashboard.responses import MAX_REQUESTS, MAX_THREADS
-from monitor.dashboard.run_process import BUSY, Order, RunProcess, RunRefused
-from monitor.dashboard.runs import Runs
-from monitor.middleware import HEADERS, check_may_start_runs
+from comun.middleware import HEADERS, check_may_start_runs
 from monitor.web import allow_parameters
+from observatorio.panel import query, responses
+from observatorio.panel.responses import MAX_REQUESTS, MAX_THREADS
+from observatorio.panel.run_process import BUSY, Order, RunProcess, RunRefused
+from observatorio.panel.runs import Runs
 
 NAME = run_names.NAME  # the pattern that `load --name` accepts
 NAME_RULE = N_(

@@ -4,7 +4,7 @@ from functools import cache
 from typing import Any
 
 from comun.i18n.language import _
-from monitor.dashboard.responses import DESCRIPTIONS
+from observatorio.panel.responses import DESCRIPTIONS
 
 Schema = dict[str, Any]
 _PREFIX = "#/components/schemas/"

@@ -10,7 +10,6 @@ import redis
 from redis.client import Pipeline
 
 from comun import store
-from comun.alerts.health import ChannelFailure, decode_failures
 from comun.ids import parse_id, requested_at
 from comun.messages import QUEUES, Check
 from comun.messaging.queues import Queues
@@ -19,7 +18,7 @@ from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice
 from comun.store.role_errors import RoleError
 from comun.store.service_states import ServiceReport, decode_services
-from monitor.counters.call_center import (
+from observatorio.counters.call_center import (
     decode_recent,
     decode_second,
     decode_totals,
@@ -27,10 +26,11 @@ from monitor.counters.call_center import (
     queue_legs_read,
     unpack_legs,
 )
-from monitor.counters.time_buckets import Chunk, unpack_chunk
-from monitor.targets.alerts import Receptor
-from monitor.targets.events import Event
-from monitor.targets.journal import decode_events, decode_receptor
+from observatorio.counters.time_buckets import Chunk, unpack_chunk
+from observatorio.watch.alerts.health import ChannelFailure, decode_failures
+from observatorio.watch.targets.alerts import Receptor
+from observatorio.watch.targets.events import Event
+from observatorio.watch.targets.journal import decode_events, decode_receptor
 
 RECENT_ITEMS = 20  # checks, log lines and events
 

@@ -8,14 +8,13 @@ import redis
 
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
-from comun.incidents import Incident, sort_incidents
 from comun.messages import Check, Status
 from comun.store import maintenance, monitoring, receptor_choice
-from monitor.counters import named_layout
-from monitor.counters.reader import CounterReader
-from monitor.counters.time_buckets import Chunk, Count, Level, cover_range, list_chunks, sum_counters
-from monitor.dashboard import budget, responses
-from monitor.dashboard.availability import (
+from observatorio.counters import named_layout
+from observatorio.counters.reader import CounterReader
+from observatorio.counters.time_buckets import Chunk, Count, Level, cover_range, list_chunks, sum_counters
+from observatorio.panel import budget, responses
+from observatorio.panel.availability import (
     Sample,
     Share,
     Window,
@@ -26,7 +25,7 @@ from monitor.dashboard.availability import (
     plan_window,
     sample_window,
 )
-from monitor.dashboard.target_rows import (
+from observatorio.panel.target_rows import (
     PANEL_INCIDENTS,
     PANEL_TARGETS,
     Entry,
@@ -34,8 +33,9 @@ from monitor.dashboard.target_rows import (
     list_open_incidents,
     sort_by_urgency,
 )
-from monitor.targets.roster import WatchedTarget, build_roster
-from monitor.targets.storage import MAX_INCIDENTS, TargetStore
+from observatorio.watch.incidents import Incident, sort_incidents
+from observatorio.watch.targets.roster import WatchedTarget, build_roster
+from observatorio.watch.targets.storage import MAX_INCIDENTS, TargetStore
 
 DAY = 86_400
 

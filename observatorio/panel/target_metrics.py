@@ -6,10 +6,10 @@ from typing import Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from comun.incidents import Reliability
-from monitor.counters.named import make_total_field
-from monitor.counters.time_buckets import Count
-from monitor.dashboard.target_rows import Entry
+from observatorio.counters.named import make_total_field
+from observatorio.counters.time_buckets import Count
+from observatorio.panel.target_rows import Entry
+from observatorio.watch.incidents import Reliability
 
 Samples = Iterable[tuple[Sequence[str], float]]  # label values and the sample's value
 

@@ -5,12 +5,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from comun.causes import Obstacle
-from comun.incidents import Incident
 from comun.store.monitoring import list_notices
-from monitor.dashboard import responses
-from monitor.dashboard.availability import Share
-from monitor.targets.roster import WatchedTarget
-from monitor.targets.state import TargetState
+from observatorio.panel import responses
+from observatorio.panel.availability import Share
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets.roster import WatchedTarget
+from observatorio.watch.targets.state import TargetState
 
 PANEL_TARGETS = 50  # targets in the panel's state
 PANEL_INCIDENTS = 20

@@ -4,14 +4,14 @@ from collections.abc import Callable
 
 from flask import Blueprint, Response, jsonify, request
 
-from comun.incidents import compute_reliability
-from monitor.dashboard import history, query, responses, target_rows
-from monitor.dashboard.panel_state import describe_check, format_log_lines
-from monitor.dashboard.snapshot import RECENT_ITEMS
-from monitor.dashboard.target_board import TargetBoard
-from monitor.targets.roster import WatchedTarget
-from monitor.targets.storage import MAX_INCIDENTS
 from monitor.web import allow_parameters
+from observatorio.panel import history, query, responses, target_rows
+from observatorio.panel.panel_state import describe_check, format_log_lines
+from observatorio.panel.snapshot import RECENT_ITEMS
+from observatorio.panel.target_board import TargetBoard
+from observatorio.watch.incidents import compute_reliability
+from observatorio.watch.targets.roster import WatchedTarget
+from observatorio.watch.targets.storage import MAX_INCIDENTS
 
 MAX_PAGE_SIZE = 100_000  # in one response
 INCIDENTS = 100  # in one response, by default

@@ -8,11 +8,11 @@ from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from receptor_de_callcenter.probes.base import BlockingProbe, Probe
-from receptor_de_callcenter.probes.function import FunctionProbe, import_function
-from receptor_de_callcenter.probes.redis import RedisProbe
-from receptor_de_callcenter.probes.simulated import MALFORMED, SimulatedProbe, simulated_cause
-from receptor_de_callcenter.probes.tcp import TcpProbe
+from observatorio.probes.base import BlockingProbe, Probe
+from observatorio.probes.function import FunctionProbe, import_function
+from observatorio.probes.redis import RedisProbe
+from observatorio.probes.tcp import TcpProbe
+from receptor_de_callcenter.simulated_probe import MALFORMED, SimulatedProbe, simulated_cause
 
 __all__ = [
     "MALFORMED",

@@ -8,8 +8,8 @@ from redis import Redis
 from comun.causes import Cause, Code
 from comun.config.targets import DEFAULT, Target
 from comun.messages import Reading
-from receptor_de_callcenter.event_loop import DaemonThreads
-from receptor_de_callcenter.failures import Failure
+from observatorio.probes.event_loop import DaemonThreads
+from observatorio.probes.failures import Failure
 
 MAX_STUCK_THREADS = 256  # maximum abandoned threads of the call center
 MAX_STUCK_THREADS_NAMED = 32  # the same for each named target

@@ -9,7 +9,7 @@ from comun.config.targets import Target
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
-from receptor_de_callcenter.failures import Failure, format_traceback
+from observatorio.probes.failures import Failure, format_traceback
 
 log = logging.getLogger(__name__)
 BURST = 10  # changes of one target that are logged without delay

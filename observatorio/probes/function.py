@@ -12,8 +12,8 @@ from comun.config.targets import DEFAULT, Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR
-from receptor_de_callcenter.failures import Failure, summarize_exception, walk_exceptions
-from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
+from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
+from observatorio.probes.failures import Failure, summarize_exception, walk_exceptions
 
 _NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 

@@ -19,8 +19,8 @@ from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.http.network import read_chain_expiry
 from comun.i18n.language import _
 from comun.messages import Reading
-from receptor_de_callcenter.failures import Failure, classify_network_error, walk_exceptions
-from receptor_de_callcenter.probes.base import Probe
+from observatorio.probes.base import Probe
+from observatorio.probes.failures import Failure, classify_network_error, walk_exceptions
 
 UNUSED_BODY_LIMIT = SHORT_BODY  # maximum bytes kept of a response body that no condition needs
 STREAM_WAIT = 1.0  # maximum seconds from a check's start for which a body that may be endless is watched for a break

@@ -13,9 +13,9 @@ from comun.causes import Cause, Code
 from comun.config.targets import Target
 from comun.http.conditions import check_latency
 from comun.messages import Reading
-from receptor_de_callcenter.event_loop import ProbeLoop, get_probe_loop
-from receptor_de_callcenter.failures import Failure, classify_timeout
-from receptor_de_callcenter.probes import Probe
+from observatorio.probes import Probe
+from observatorio.probes.event_loop import ProbeLoop, get_probe_loop
+from observatorio.probes.failures import Failure, classify_timeout
 
 STALL = 1.0  # seconds of event loop lag from which a timeout may be this process's fault
 Done = Callable[[Failure | None], object]  # called on the event loop with a check's result

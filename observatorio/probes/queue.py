@@ -28,17 +28,11 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.ids import target_key
 from comun.installation import WORK_DIR
 from comun.messages import Reading
-from receptor_de_callcenter.failures import Failure
-from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
-from receptor_de_callcenter.probes.queue_state import QueueHistory, StoredHistory, refine_clock_offset
-from receptor_de_callcenter.probes.queue_task import (
-    ProbeTask,
-    QueueView,
-    RedisProbeTask,
-    describe_broker_error,
-    make_probe_task,
-)
-from receptor_de_callcenter.probes.queue_workers import Surveyor, WorkerRoster, get_surveyor
+from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
+from observatorio.probes.failures import Failure
+from observatorio.probes.queue_state import QueueHistory, StoredHistory, refine_clock_offset
+from observatorio.probes.queue_task import ProbeTask, QueueView, RedisProbeTask, describe_broker_error, make_probe_task
+from observatorio.probes.queue_workers import Surveyor, WorkerRoster, get_surveyor
 
 SURVEY_INTERVALS = 6  # checks between two surveys of a healthy queue's workers
 SUSPICION = 5.0  # seconds of waiting after which the workers are surveyed at every check

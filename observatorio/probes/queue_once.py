@@ -24,7 +24,7 @@ from comun.causes import Cause, Code, Obstacle
 from comun.config.targets import CeleryQueue, Target
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.ids import target_key
-from receptor_de_callcenter.probes.queue_task import QueueView, RedisProbeTask, describe_broker_error, make_probe_task
+from observatorio.probes.queue_task import QueueView, RedisProbeTask, describe_broker_error, make_probe_task
 
 _CALL_INTERVAL = 720.0  # seconds between calls that are assumed at most; RabbitMQ keeps a reply five times as long
 _REPLY_WAIT = 2.0  # seconds, after which the workers are asked what they are doing instead

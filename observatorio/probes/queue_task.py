@@ -23,7 +23,7 @@ from comun.brokers.health import PROBE_ID_PREFIX
 from comun.brokers.obstacles import PROBE_TASK, REPLY_TASK
 from comun.brokers.queues import list_queue_keys, read_queue_state
 from comun.causes import Cause, Code
-from receptor_de_callcenter.failures import classify_network_error
+from observatorio.probes.failures import classify_network_error
 
 _HEAD = 1_000  # messages at the head of a Redis list that are searched for a probe that a worker has returned
 _SHORTEST_EXPIRY = 60  # seconds without a check after which RabbitMQ deletes the reply queue

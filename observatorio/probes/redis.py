@@ -8,9 +8,9 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
 from comun.store import refusal
-from receptor_de_callcenter.event_loop import MAX_PROBES
-from receptor_de_callcenter.failures import Failure, classify_network_error, classify_timeout
-from receptor_de_callcenter.probes.base import BlockingProbe, Probe, get_stuck_limit
+from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
+from observatorio.probes.event_loop import MAX_PROBES
+from observatorio.probes.failures import Failure, classify_network_error, classify_timeout
 
 
 class RedisProbe(BlockingProbe):

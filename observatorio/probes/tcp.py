@@ -8,8 +8,8 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
 from comun.reasons import DURING_LOOKUP
-from receptor_de_callcenter.failures import Failure, classify_network_error
-from receptor_de_callcenter.probes.base import Probe
+from observatorio.probes.base import Probe
+from observatorio.probes.failures import Failure, classify_network_error
 
 
 class TcpProbe(Probe):

@@ -11,8 +11,8 @@ from werkzeug.routing import PathConverter
 
 from comun.config.targets import Heartbeat, Target, Targets, compose_name
 from comun.i18n.language import _
+from comun.middleware import HEARTBEATS, parse_report, split_heartbeat_path, split_query_token
 from comun.text import clean
-from monitor.middleware import HEARTBEATS, parse_report, split_heartbeat_path, split_query_token
 from monitor.web import allow_parameters
 
 _ENDS_IN_DATE = re.compile(

@@ -19,7 +19,17 @@ from comun.config import addresses, parsers, receptor_model
 from comun.config.receptor_model import QUEUE, WEB, Component, Model
 from comun.config.schedules import Cron, Window, find_cron_doubt, parse_cron
 from comun.config.settings import get_user_environment
-from comun.config.target_values import (
+from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.ids import target_key
+from comun.inputs import bodies, quantities, variables
+from comun.inputs.doubts import Doubt
+from comun.inputs.moments import Moment, find_local_time_doubt, find_zone_doubt, parse_moment, parse_zone
+from comun.inputs.toml_reader import KeyPath
+from comun.inputs.typed_file import BadKeyError, Table, TypedFile, parsed_by
+from comun.text import clean
+from observatorio.watch.target_values import (
     DAY,
     flatten_json,
     make_table_parser,
@@ -38,16 +48,6 @@ from comun.config.target_values import (
     parse_tls,
     parse_validity,
 )
-from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
-from comun.ids import target_key
-from comun.inputs import bodies, quantities, variables
-from comun.inputs.doubts import Doubt
-from comun.inputs.moments import Moment, find_local_time_doubt, find_zone_doubt, parse_moment, parse_zone
-from comun.inputs.toml_reader import KeyPath
-from comun.inputs.typed_file import BadKeyError, Table, TypedFile, parsed_by
-from comun.text import clean
 
 VERSION = 1
 MAX_TARGETS = 10_000

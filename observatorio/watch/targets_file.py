@@ -27,7 +27,7 @@ from comun.ids import target_key
 from comun.inputs import toml_reader, variables
 
 if TYPE_CHECKING:
-    from comun.config.target_table import TargetsFile
+    from observatorio.watch.target_table import TargetsFile
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -167,7 +167,7 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
 
 
 def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> "TargetsFile":
-    from comun.config.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
+    from observatorio.watch.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
 
     return TargetsFile(text, path, lookup)
 

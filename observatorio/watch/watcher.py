@@ -14,15 +14,15 @@ from comun.errors import StoreUnavailable
 from comun.messages import Role
 from comun.messaging.queues import Queues
 from comun.store import Writer, entries, heartbeat
+from comun.store.lease import Lease
 from comun.store.retry import Loop, start_periodic
-from monitor.counters.buffer import CountBuffer
-from monitor.counters.call_center import CounterStore
-from monitor.counters.time_buckets import Count
-from monitor.lease import Lease
-from monitor.observability.worker_restarts import detect_restarts, is_reported, read_send_time
-from monitor.targets.events import make_event
-from monitor.targets.follower import LONGEST_STALL, TargetWatcher
-from monitor.targets.journal import Journal
+from observatorio.counters.buffer import CountBuffer
+from observatorio.counters.call_center import CounterStore
+from observatorio.counters.time_buckets import Count
+from observatorio.watch.targets.events import make_event
+from observatorio.watch.targets.follower import LONGEST_STALL, TargetWatcher
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.worker_restarts import detect_restarts, is_reported, read_send_time
 
 log = logging.getLogger(__name__)
 TICK = 1.0  # seconds between polls

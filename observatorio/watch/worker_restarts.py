@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from comun.errors import MalformedMessage
 from comun.ids import parse_id, requested_at
 from comun.store.heartbeat import MAX_SILENCE
-from monitor.targets.events import ROLES, Event, make_event
+from observatorio.watch.targets.events import ROLES, Event, make_event
 
 RESTART_GROUPING = 2.0  # seconds within which restarts of one role are reported as a single event
 

@@ -18,7 +18,7 @@ from comun.ids import new_id
 from comun.messages import Hop, Role, Route, make_requested
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
-from monitor.counters.call_center import CounterStore, count_accepted
+from observatorio.counters.call_center import CounterStore, count_accepted
 from tests.acceptance.conftest import ROOT, Suite
 from tests.acceptance.test_faults import account, kill, settle
 from tests.support.fault_load import Load, Seen

@@ -24,7 +24,7 @@ def project(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Project]:
     ("name", "files"),
     [
         ("monitor", ["monitor/app.py"]),  # first, while the fork server is in use
-        ("api", ["monitor/web.py", "monitor/dashboard/api.py", "comun/config/settings.py", "comun/signals.py"]),
+        ("api", ["monitor/web.py", "observatorio/panel/api.py", "comun/config/settings.py", "comun/signals.py"]),
         (
             "platform",
             ["comun/messaging/bus.py", "comun/installation.py", "comun/__init__.py", "experimento/__init__.py"],

@@ -23,7 +23,7 @@ from comun.messages import Hop
 from comun.store import heartbeat
 from experimento.supervision import broker as embedded
 from experimento.supervision.running import Running
-from monitor.counters.call_center import CounterStore
+from observatorio.counters.call_center import CounterStore
 from tests.acceptance.conftest import Suite, launching
 from tests.support.broker_process import BrokerProcess
 from tests.support.fault_load import Load, Seen

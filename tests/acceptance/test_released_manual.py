@@ -15,7 +15,6 @@ import click
 import pytest
 import requests
 
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.installation import ROOT
@@ -25,6 +24,7 @@ from experimento.exits import Exit
 from experimento.runs.latency import HOPS
 from experimento.supervision import services
 from experimento.system.reading import read_system
+from observatorio.watch import targets_file
 from test_monitor import command as load_script
 from tests.support import forks
 from tests.support.releases import DOCUMENTED, FIXTURES, LAST, assert_shows, drop_identical, read_documented

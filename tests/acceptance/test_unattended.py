@@ -12,8 +12,8 @@ from contextlib import contextmanager
 import pytest
 import requests
 
-from comun.alerts import refusal
 from experimento.supervision.broker import prepare
+from observatorio.watch.alerts import refusal
 from tests.acceptance.conftest import ROOT
 from tests.support import forks
 from tests.support.broker_process import BrokerProcess

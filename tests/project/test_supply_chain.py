@@ -129,7 +129,10 @@ def test_every_vendored_file_is_the_one_that_was_taken() -> None:
 
 
 def test_a_vendored_library_says_its_own_version() -> None:
-    heads = {"uplot": ROOT / "monitor/static/vendor/uPlot.iife.min.js", "axe-core": ROOT / "tests/vendor/axe.min.js"}
+    heads = {
+        "uplot": ROOT / "observatorio/panel/static/vendor/uPlot.iife.min.js",
+        "axe-core": ROOT / "tests/vendor/axe.min.js",
+    }
     text = (ROOT / "deploy" / "vendored.sha256").read_text()
     libraries = {each["name"]: each["version"] for each in sbom.vendored(text)}
     assert libraries.keys() == heads.keys()

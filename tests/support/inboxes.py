@@ -13,12 +13,12 @@ from aiosmtpd.controller import Controller
 from apprise.plugins.base import NotifyBase
 
 from comun import store
-from comun.alerts.channels import channels
-from comun.alerts.courier import Courier
-from comun.alerts.delivery import is_pager
-from comun.alerts.outlet import FileBacklog
 from comun.config.settings import Settings
-from monitor.targets.journal import Journal, StoredBacklog
+from observatorio.watch.alerts.channels import channels
+from observatorio.watch.alerts.courier import Courier
+from observatorio.watch.alerts.delivery import is_pager
+from observatorio.watch.alerts.outlet import FileBacklog
+from observatorio.watch.targets.journal import Journal, StoredBacklog
 from tests.support import stub
 from tests.support.waiting import free_port
 

@@ -13,23 +13,23 @@ from comun.ids import new_id
 from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
+from comun.middleware import make_guard, protect
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
-from monitor.counters.time_buckets import Count
-from monitor.dashboard import metrics, snapshot
-from monitor.dashboard.api import Sources, make_api
-from monitor.dashboard.openapi import describe_api
-from monitor.dashboard.panel import Panel
-from monitor.dashboard.run_process import RunProcess
-from monitor.dashboard.runs import Runs
-from monitor.dashboard.runs_api import RunSources, make_runs_api
-from monitor.dashboard.target_board import TargetBoard
 from monitor.intake import Intake
-from monitor.middleware import make_guard, protect
-from monitor.targets.journal import Journal
 from monitor.web import create_app
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
+from observatorio.counters.time_buckets import Count
+from observatorio.panel import metrics, snapshot
+from observatorio.panel.api import Sources, make_api
+from observatorio.panel.openapi import describe_api
+from observatorio.panel.panel import Panel
+from observatorio.panel.run_process import RunProcess
+from observatorio.panel.runs import Runs
+from observatorio.panel.runs_api import RunSources, make_runs_api
+from observatorio.panel.target_board import TargetBoard
+from observatorio.watch.targets.journal import Journal
 from tests.support.accepted import AcceptedResults
 
 

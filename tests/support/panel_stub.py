@@ -18,12 +18,12 @@ from comun.causes import SIMULATED, Cause, Code
 from comun.i18n.language import _, current, use_language
 from comun.ids import new_id
 from comun.messages import Hop, Status
-from monitor.dashboard import badges, pages
-from monitor.dashboard.availability import Share
-from monitor.dashboard.panel_state import STATIONS
-from monitor.dashboard.run_process import BUSY
-from monitor.middleware import wrap_wsgi
-from monitor.targets.events import describe_event, make_event
+from comun.middleware import wrap_wsgi
+from observatorio.panel import badges, pages
+from observatorio.panel.availability import Share
+from observatorio.panel.panel_state import STATIONS
+from observatorio.panel.run_process import BUSY
+from observatorio.watch.targets.events import describe_event, make_event
 
 MONITOR = Path(__file__).resolve().parents[2] / "monitor"
 MEDIANS = (0.8, 1.2, 1.4, 1.3, 1.9, 2.3)  # of the stations, in ms

@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 from comun.clock import Clock
 from comun.config.settings import Settings
+from comun.middleware import make_guard, protect
 from monitor.intake import Intake
-from monitor.middleware import make_guard, protect
 from monitor.serving.asgi import make_asgi_app
 from monitor.serving.shortcut import LateBound
 from monitor.web import create_app

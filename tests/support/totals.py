@@ -6,7 +6,7 @@ from pathlib import Path
 
 from comun.ledger_format import LEDGER
 from comun.messages import Status
-from monitor.counters.call_center import CounterStore
+from observatorio.counters.call_center import CounterStore
 
 
 def assert_totals_agree(figures: CounterStore, in_flight: int, logs_dir: Path) -> None:

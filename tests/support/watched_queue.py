@@ -16,9 +16,9 @@ from celery import Celery
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect
 from comun.brokers.queues import read_queue_state
-from comun.config import target_table
-from receptor_de_callcenter.probes import build_probe
-from receptor_de_callcenter.probes.queue_workers import get_surveyor
+from observatorio.probes import build_probe
+from observatorio.probes.queue_workers import get_surveyor
+from observatorio.watch import target_table
 from tests.support.forks import Fork
 from tests.support.waiting import wait_until
 

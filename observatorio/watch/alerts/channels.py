@@ -11,12 +11,12 @@ from functools import partial
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
-from comun.alerts.delivery import Delivery, RecipientHistory
-from comun.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
 from comun.shell import running_command
+from observatorio.watch.alerts.delivery import Delivery, RecipientHistory
+from observatorio.watch.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
 
 __all__ = [
     "ATTEMPTS",
@@ -56,7 +56,7 @@ def channels(settings: Settings) -> dict[str, Deliver]:
     if settings.alert_command:
         configured["command"] = partial(run, settings.alert_command)
     if settings.alert_urls:
-        from comun.alerts.services import Service  # noqa: PLC0415 Apprise takes a second and 26 MB to import
+        from observatorio.watch.alerts.services import Service  # noqa: PLC0415 Apprise takes a second and 26 MB to import
 
         for position, url in enumerate(split_urls(settings.alert_urls), 1):
             service = Service(url, position)

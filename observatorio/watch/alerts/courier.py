@@ -16,11 +16,11 @@ from typing import Any, Protocol
 
 import redis
 
-from comun.alerts import health
-from comun.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
-from comun.alerts.delivery import Delivery, RecipientHistory
-from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, describe, read_retry_after
 from comun.errors import SuiteError
+from observatorio.watch.alerts import health
+from observatorio.watch.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, compute_pause
+from observatorio.watch.alerts.delivery import Delivery, RecipientHistory
+from observatorio.watch.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, describe, read_retry_after
 
 log = logging.getLogger(__name__)
 LONGEST_REFUSED_PAUSE = 1_800.0  # seconds between attempts at recipients who refuse for good

@@ -6,10 +6,10 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
-from comun.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, classify_failure
-from comun.alerts.wording import FAILING_CHANNEL, INVALID_FILE
 from comun.config.targets import DEFAULT
 from comun.store import entries
+from observatorio.watch.alerts.failures import FAILURES, FailureKind, Miss, RecipientsFailed, classify_failure
+from observatorio.watch.alerts.wording import FAILING_CHANNEL, INVALID_FILE
 
 # Seconds that a recipient is left alone after each reply that does not say who has the alert. Then the attempts end.
 UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, math.inf)

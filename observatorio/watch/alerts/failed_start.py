@@ -9,18 +9,18 @@ from functools import partial
 from pathlib import Path
 
 from comun import files, secrets
-from comun.alerts import channels
-from comun.alerts.delivery import RecipientHistory, is_pager
-from comun.alerts.outlet import FileBacklog, name_backlog_file
-from comun.alerts.refusal import LONGEST_DETAIL
-from comun.alerts.stoppage import Stoppage, build_alert
-from comun.alerts.wording import FAILED_START
 from comun.config import discovery
 from comun.config.settings import Settings, get_user_environment
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.store import entries
 from comun.text import clean
+from observatorio.watch.alerts import channels
+from observatorio.watch.alerts.delivery import RecipientHistory, is_pager
+from observatorio.watch.alerts.outlet import FileBacklog, name_backlog_file
+from observatorio.watch.alerts.refusal import LONGEST_DETAIL
+from observatorio.watch.alerts.stoppage import Stoppage, build_alert
+from observatorio.watch.alerts.wording import FAILED_START
 
 ATTEMPTS = 4  # for each channel; the process has to wait for them before it exits
 UNRECORDED_PAUSE = 600.0  # seconds

@@ -9,12 +9,12 @@ from typing import NamedTuple
 import redis
 
 from comun import store
-from comun.alerts.failures import RecipientsFailed, describe
-from comun.alerts.wording import format_local_time
 from comun.errors import StoreUnavailable
 from comun.i18n.language import LANGUAGES, _, current, use_language
 from comun.store import entries
 from comun.text import clean
+from observatorio.watch.alerts.failures import RecipientsFailed, describe
+from observatorio.watch.alerts.wording import format_local_time
 
 
 class ChannelFailure(NamedTuple):

@@ -10,11 +10,11 @@ from typing import Any
 import redis
 
 from comun import files
-from comun.alerts.channels import Deliver
-from comun.alerts.courier import Courier
-from comun.alerts.delivery import Delivery, decode_delivery, encode_delivery, is_pager, name_subject
 from comun.store import entries
 from comun.store.retry import Loop
+from observatorio.watch.alerts.channels import Deliver
+from observatorio.watch.alerts.courier import Courier
+from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, is_pager, name_subject
 
 TICK = 0.5  # seconds between polls while alerts are undelivered
 

@@ -16,8 +16,8 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from comun.alerts.delivery import hash_values
-from comun.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed
+from observatorio.watch.alerts.delivery import hash_values
+from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed
 
 _current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
 _RESPONSE_LINE = re.compile(r'" ([1-5]\d\d) \S+$')  # of urllib3: `"POST /topic HTTP/1.1" 429 87`

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from comun import files
-from comun.alerts.stoppage import Stoppage, build_alert
-from comun.alerts.wording import INVALID_FILE
 from comun.store import entries
 from comun.text import clean
+from observatorio.watch.alerts.stoppage import Stoppage, build_alert
+from observatorio.watch.alerts.wording import INVALID_FILE
 
 DELAY = 60.0  # an operator who is still editing needs no alert
 SETTLING = 5.0  # without errors before a recovery: after a restart, another machine has to publish them again

@@ -13,7 +13,12 @@ from urllib.parse import unquote
 import apprise
 from apprise.plugins.email import NotifyEmail
 
-from comun.alerts.failures import (
+from comun.config.addresses import add_login_hint
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.secrets import mask
+from comun.text import clean
+from observatorio.watch.alerts.failures import (
     FAILURES,
     DeliveryFailed,
     FailureKind,
@@ -23,14 +28,9 @@ from comun.alerts.failures import (
     classify_status,
     read_retry_after,
 )
-from comun.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
-from comun.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
-from comun.alerts.wording import build_message, describe_alert
-from comun.config.addresses import add_login_hint
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
-from comun.secrets import mask
-from comun.text import clean
+from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
+from observatorio.watch.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
+from observatorio.watch.alerts.wording import build_message, describe_alert
 
 TIMEOUT = 60.0  # seconds for each recipient, in case a server outlasts Apprise's shorter limits on each read
 PAGER_TIMEOUT = 10.0  # seconds for a request that does not go through Apprise

@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from comun.alerts.wording import PARTIAL, build_message, build_title, describe_stoppage
 from comun.i18n.language import use_language
 from comun.store.monitoring import LIFETIME, MonitoringReport
+from observatorio.watch.alerts.wording import PARTIAL, build_message, build_title, describe_stoppage
 
 STARTUP = 60.0  # the least time that a starting suite gets to complete its first checks
 SETTLING = 2.0  # of good health before a recovery

@@ -24,17 +24,17 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from comun import files, store
-from comun.alerts import channels
-from comun.alerts.outlet import Outlet, name_backlog_file
-from comun.alerts.refusal import RefusalJudge
-from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
-from comun.alerts.wording import FAILED_START, STOPPAGES
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import entries, heartbeat, monitoring
 from comun.store.retry import Loop
+from observatorio.watch.alerts import channels
+from observatorio.watch.alerts.outlet import Outlet, name_backlog_file
+from observatorio.watch.alerts.refusal import RefusalJudge
+from observatorio.watch.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
+from observatorio.watch.alerts.wording import FAILED_START, STOPPAGES
 
 TICK = 1.0  # seconds between polls
 LEASE = 5  # seconds after which another watchdog takes over

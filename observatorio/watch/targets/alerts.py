@@ -12,15 +12,15 @@ from dataclasses import replace
 from math import inf
 from typing import Literal, NotRequired, TypedDict
 
-from comun.alerts.wording import build_message, format_local_time
 from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
 from comun.ids import new_id, requested_at
-from comun.incidents import Incident, measure_interval
 from comun.messages import Check, Status
-from monitor.targets.events import Event, make_event
-from monitor.targets.state import NO_PAUSE, Flip, Pause, TargetState, Thresholds, apply_check
+from observatorio.watch.alerts.wording import build_message, format_local_time
+from observatorio.watch.incidents import Incident, measure_interval
+from observatorio.watch.targets.events import Event, make_event
+from observatorio.watch.targets.state import NO_PAUSE, Flip, Pause, TargetState, Thresholds, apply_check
 
 Receptor = TargetState  # the call center's state
 

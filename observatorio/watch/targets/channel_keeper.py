@@ -8,18 +8,18 @@ from typing import cast
 import redis
 
 from comun import store
-from comun.alerts import health
-from comun.alerts.channels import hash_destination
-from comun.alerts.stoppage import Stoppage, build_alert
-from comun.alerts.wording import FAILING_CHANNEL
 from comun.config.settings import Settings
 from comun.i18n.language import current, use_session_language
 from comun.store import Command, entries
-from monitor.targets import alerts, journal
-from monitor.targets.alerts import Alert
-from monitor.targets.roster import WatchedTarget
-from monitor.targets.state import Flip
-from monitor.targets.storage import States
+from observatorio.watch.alerts import health
+from observatorio.watch.alerts.channels import hash_destination
+from observatorio.watch.alerts.stoppage import Stoppage, build_alert
+from observatorio.watch.alerts.wording import FAILING_CHANNEL
+from observatorio.watch.targets import alerts, journal
+from observatorio.watch.targets.alerts import Alert
+from observatorio.watch.targets.roster import WatchedTarget
+from observatorio.watch.targets.state import Flip
+from observatorio.watch.targets.storage import States
 
 ATTEMPTS_BEFORE_NOTICE = 4  # seven seconds of retries, so that one lost request alarms nobody
 SECONDS_BEFORE_NOTICE = 30.0  # for a channel that hangs, which gets fewer attempts

@@ -7,10 +7,10 @@ from typing import Any
 
 from comun import causes
 from comun.ids import parse_id
-from comun.incidents import Incident
 from comun.messages import Status
 from comun.store import entries
-from monitor.targets.state import OUTCOMES_KEPT, TargetState
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets.state import OUTCOMES_KEPT, TargetState
 
 
 def encode_state(value: TargetState | Incident) -> str:

@@ -8,8 +8,8 @@ from typing import Literal, NotRequired, TypedDict, cast
 from comun.config.targets import DEFAULT
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.incidents import Incident
 from comun.messages import Role, Status
+from observatorio.watch.incidents import Incident
 
 ROLES = {role.id: role.title for role in Role}
 BROKER = N_("El broker")

@@ -11,22 +11,30 @@ from comun import store
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, Targets
 from comun.ids import DEFAULT_KEY, get_key
-from comun.incidents import Incident
 from comun.messages import Check, Status
 from comun.store import entries, maintenance
 from comun.store.maintenance import Periods
 from comun.store.outbox import Outbox
 from comun.store.target_calls import build_forget_command
-from monitor.counters.call_center import CounterStore
-from monitor.counters.named import RETENTION, TargetCounters
-from monitor.targets import alerts, journal
-from monitor.targets.alerts import Alert
-from monitor.targets.channel_keeper import ChannelKeeper
-from monitor.targets.events import Event
-from monitor.targets.reporter import Reporter
-from monitor.targets.roster import WatchedTarget, build_roster
-from monitor.targets.state import NO_PAUSE, Flip, Pause, TargetState, apply_flip, apply_named_answers, update_unobserved
-from monitor.targets.storage import States, TargetStore
+from observatorio.counters.call_center import CounterStore
+from observatorio.counters.named import RETENTION, TargetCounters
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets import alerts, journal
+from observatorio.watch.targets.alerts import Alert
+from observatorio.watch.targets.channel_keeper import ChannelKeeper
+from observatorio.watch.targets.events import Event
+from observatorio.watch.targets.reporter import Reporter
+from observatorio.watch.targets.roster import WatchedTarget, build_roster
+from observatorio.watch.targets.state import (
+    NO_PAUSE,
+    Flip,
+    Pause,
+    TargetState,
+    apply_flip,
+    apply_named_answers,
+    update_unobserved,
+)
+from observatorio.watch.targets.storage import States, TargetStore
 
 log = logging.getLogger(__name__)
 SAMPLE_SIZE = 200  # in-flight checks sampled per poll: this many of the newest, and of the overdue

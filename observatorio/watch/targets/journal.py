@@ -8,13 +8,13 @@ from typing import cast
 import redis
 
 from comun import store
-from comun.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
 from comun.messages import Status
 from comun.store import Command, entries
-from monitor.counters.commands import push_items
-from monitor.targets.alerts import Alert, Receptor
-from monitor.targets.codec import decode_state, encode_state
-from monitor.targets.events import ROLES, Event
+from observatorio.counters.commands import push_items
+from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
+from observatorio.watch.targets.alerts import Alert, Receptor
+from observatorio.watch.targets.codec import decode_state, encode_state
+from observatorio.watch.targets.events import ROLES, Event
 
 MAX_EVENTS = 1_000  # maximum events; older ones are dropped
 MAX_ALERTS = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets

@@ -2,7 +2,13 @@
 
 from collections.abc import Callable
 
-from comun.alerts.channels import (
+from comun.config import discovery
+from comun.config.settings import Settings
+from comun.errors import exit_if_misconfigured
+from comun.messages import Role
+from comun.store.lease import Lease
+from comun.store.retry import Loop, start_periodic
+from observatorio.watch.alerts.channels import (
     ATTEMPTS,
     FIRST_PAUSE,
     LONGEST_PAUSE,
@@ -12,16 +18,10 @@ from comun.alerts.channels import (
     post,
     run,
 )
-from comun.alerts.courier import Courier
-from comun.alerts.delivery import is_pager
-from comun.config import discovery
-from comun.config.settings import Settings
-from comun.errors import exit_if_misconfigured
-from comun.messages import Role
-from comun.store.retry import Loop, start_periodic
-from monitor.lease import Lease
-from monitor.targets.alerts import Alert
-from monitor.targets.journal import Journal, StoredBacklog
+from observatorio.watch.alerts.courier import Courier
+from observatorio.watch.alerts.delivery import is_pager
+from observatorio.watch.targets.alerts import Alert
+from observatorio.watch.targets.journal import Journal, StoredBacklog
 
 __all__ = ["ATTEMPTS", "FIRST_PAUSE", "TICK", "TIMEOUT", "Deliver", "Notifier", "channels", "post", "run"]
 

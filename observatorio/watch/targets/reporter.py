@@ -13,9 +13,9 @@ from comun.store import heartbeat, monitoring
 from comun.store.maintenance import Periods
 from comun.store.monitoring import NAMES_KEPT, MonitoringReport
 from comun.store.target_calls import TargetCalls
-from monitor.targets.roster import WatchedTarget
-from monitor.targets.state import TargetState
-from monitor.targets.timetable import RATE
+from observatorio.watch.targets.roster import WatchedTarget
+from observatorio.watch.targets.state import TargetState
+from observatorio.watch.targets.timetable import RATE
 
 SETTLING_POLLS = 4  # polls for which the processes' versions may differ, because each announces its own once a second
 Observed = tuple[WatchedTarget, TargetState]

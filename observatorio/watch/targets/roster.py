@@ -8,7 +8,7 @@ from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Heartbeat, Target, Targets
 from comun.ids import DEFAULT_KEY
 from comun.messages import Check, Status
-from monitor.targets.state import TargetState, Thresholds
+from observatorio.watch.targets.state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
 PATH_TIME = 2.0  # seconds that a check may spend in the queues of a healthy suite

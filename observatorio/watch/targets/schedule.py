@@ -9,11 +9,11 @@ import redis
 from comun import store
 from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import SuiteError
+from comun.store.lease import Lease
 from comun.store.outbox import Outbox
 from comun.store.retry import Loop
 from comun.store.target_calls import TargetCalls
-from monitor.lease import Lease
-from monitor.targets.timetable import Timetable, compute_in_flight_limit
+from observatorio.watch.targets.timetable import Timetable, compute_in_flight_limit
 
 log = logging.getLogger(__name__)
 # Minimum seconds between two writes of the target scheduler. The checks due meanwhile share one write and its five

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 from comun.causes import Cause, Code
 from comun.ids import requested_at
-from comun.incidents import Incident, measure_interval
 from comun.messages import Check, Status
+from observatorio.watch.incidents import Incident, measure_interval
 
 OUTCOMES_KEPT = 30
 OWN_FAILURES = (Code.CLIENT, Code.UNKNOWN_TARGET)  # the suite could not check the target, so its state is unknown

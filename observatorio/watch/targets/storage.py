@@ -13,19 +13,19 @@ import redis
 
 from comun import store
 from comun.ids import DEFAULT_KEY, requested_at
-from comun.incidents import Incident
 from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
 from comun.store.target_calls import build_forget_command
-from monitor.counters import named_layout
-from monitor.counters.commands import decode_check, make_chunk_key, push_items
-from monitor.counters.named import make_key_prefix, make_total_field
-from monitor.counters.time_buckets import cover_range, list_chunks
-from monitor.targets.codec import decode_incident, decode_state, encode_state
-from monitor.targets.events import rebuild_incidents
-from monitor.targets.journal import Journal, decode_receptor
-from monitor.targets.state import TargetState
+from observatorio.counters import named_layout
+from observatorio.counters.commands import decode_check, make_chunk_key, push_items
+from observatorio.counters.named import make_key_prefix, make_total_field
+from observatorio.counters.time_buckets import cover_range, list_chunks
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets.codec import decode_incident, decode_state, encode_state
+from observatorio.watch.targets.events import rebuild_incidents
+from observatorio.watch.targets.journal import Journal, decode_receptor
+from observatorio.watch.targets.state import TargetState
 
 MAX_INCIDENTS = 1_000  # closed incidents of all targets together, and of the call center
 MAX_INCIDENTS_PER_TARGET = 50  # closed incidents of each named target, however many the others have

@@ -16,9 +16,9 @@ from comun.messaging.dead_letters import DeadLetters
 from comun.store import entries, heartbeat
 from comun.store.outbox import Outbox
 from experimento.supervision.probes import Probes
-from monitor.counters.call_center import CounterStore
-from monitor.observability.worker_restarts import detect_restarts
-from monitor.targets.journal import Journal
+from observatorio.counters.call_center import CounterStore
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.worker_restarts import detect_restarts
 from tests.support import hostile_store
 from tests.support.monitor import Monitor, check
 from tests.support.waiting import wait_until

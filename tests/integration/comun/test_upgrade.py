@@ -11,9 +11,6 @@ import pytest
 from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
 from comun import store
-from comun.alerts.channels import channels
-from comun.alerts.watchdog import Watchdog
-from comun.config import targets_file
 from comun.config.settings import ROOT, Settings
 from comun.errors import StoreUnavailable
 from comun.formats import NewerFormat
@@ -30,8 +27,11 @@ from experimento.journal.effects import EffectTail
 from experimento.journal.worker_records import read_beats, read_publishers, read_workers
 from experimento.supervision import last_run
 from experimento.system.reading import read_system
-from monitor.counters import call_center
-from monitor.dashboard import history
+from observatorio.counters import call_center
+from observatorio.panel import history
+from observatorio.watch import targets_file
+from observatorio.watch.alerts.channels import channels
+from observatorio.watch.alerts.watchdog import Watchdog
 from tests.support import forks, releases
 from tests.support.inboxes import Sender, serving_inboxes
 from tests.support.monitor import Monitor

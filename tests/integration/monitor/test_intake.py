@@ -19,9 +19,9 @@ from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
 from comun.store import UNNUMBERED, Write
 from comun.store.outbox import Outbox
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.intake import HEAD_START, THROTTLE_THRESHOLD, InFlight, Intake, Publisher
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
 from tests.support.broker_process import BrokerProcess
 from tests.support.ending_outbox import EndingOutbox
 from tests.support.waiting import wait_until

@@ -11,10 +11,10 @@ from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import QUEUES, Check, Hop, Role, Status
 from comun.messaging.bus import Bus
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.resend import Resender
 from monitor.results import Results
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
 from tests.support.broker_process import BrokerProcess
 from tests.support.ending_outbox import EndingOutbox
 from tests.support.unconfirmed import fails_once

@@ -13,10 +13,10 @@ from comun.messages import Hop, Role, Route, Status, make_requested
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
 from monitor.results import Results
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
 from tests.support.broker_process import BrokerProcess
 from tests.support.stub import serving
 from tests.support.waiting import wait_until

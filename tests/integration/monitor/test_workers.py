@@ -29,11 +29,11 @@ from comun.messaging.bus import Bus
 from comun.messaging.dead_letters import DeadLetters
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
 from monitor.results import Results
 from monitor.web import create_app
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
 from receptor_de_callcenter.availability import bernoulli
 from tests.support.broker_process import BrokerProcess, stranger
 from tests.support.ledger import FILES, line_of, read_lines, told_by

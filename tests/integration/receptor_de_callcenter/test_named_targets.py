@@ -13,7 +13,6 @@ import pytest
 
 from comun import ids
 from comun.causes import SIMULATED, Cause, Code
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.messages import Hop, Role, Route, Status, make_requested
 from comun.messaging.bus import Bus
@@ -21,9 +20,10 @@ from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases
 from comun.store.target_calls import TargetCalls
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.results import Results
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
+from observatorio.watch import targets_file
 from tests.support.raw_server import answering, response
 from tests.support.waiting import wait_until
 from tests.support.workers import workers

@@ -16,7 +16,7 @@ from comun.store import requirements
 from comun.store.handshake import HandshakeRefused
 from experimento.cli import status
 from experimento.supervision.probes import Probes
-from tests.integration.receptor_de_callcenter.test_ordinary_sites import listening
+from tests.integration.observatorio.probes.test_ordinary_sites import listening
 from tests.support.waiting import free_port
 
 # The start of Redis 7.0's reply.

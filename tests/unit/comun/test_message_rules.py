@@ -56,5 +56,5 @@ def test_texts_task_names_and_numbers_may_change(edit, old, new):
 
 def test_the_accepted_text_may_have_quotes(monkeypatch):
     monkeypatch.setattr(Hop.REQUESTED, "_line", 'Consulta "lista"')
-    body, _headers = runpy.run_path(str(ROOT / "monitor/middleware.py"))["build_accepted_response"]("1")
+    body, _headers = runpy.run_path(str(ROOT / "comun/middleware.py"))["build_accepted_response"]("1")
     assert json.loads(body) == {"status": 'Consulta "lista"', "id": "1"}

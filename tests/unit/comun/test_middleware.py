@@ -6,7 +6,7 @@ import pytest
 from flask import Flask
 
 from comun.i18n.language import current
-from monitor.middleware import make_guard, wrap_wsgi
+from comun.middleware import make_guard, wrap_wsgi
 from monitor.web import create_app
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from comun.brokers.health import QueueEvidence, RunningTask, Survey, WorkerStatus, classify_queue
 from comun.causes import Code
-from receptor_de_callcenter.probes.queue_workers import WorkerRoster
+from observatorio.probes.queue_workers import WorkerRoster
 
 IDLE = WorkerStatus("one", processed=5, active=0, queues=frozenset(["emails"]), slots=2)
 HUNG = replace(IDLE, active=2, running=(RunningTask("a", "send", 900), RunningTask("b", "send", 700)))

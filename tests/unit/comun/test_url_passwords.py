@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from comun.alerts import channels
 from comun.brokers.address import BrokerAddress
 from comun.config import addresses
 from comun.config.settings import Settings
@@ -20,6 +19,7 @@ from experimento.discovery.curl import _parse_url
 from experimento.supervision.target_checks import load_checked
 from experimento.system.reading import parse_system
 from experimento.system.suite import complete_status_url
+from observatorio.watch.alerts import channels
 from tests.support.raw_server import answering, response
 
 UNUSABLE = [

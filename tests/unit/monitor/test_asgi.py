@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from comun.errors import AcceptanceUncertain, Overloaded, WrongClock
 from comun.ids import new_id
-from monitor.middleware import NO_STORE
+from comun.middleware import NO_STORE
 from monitor.serving.asgi import make_asgi_app
 from tests.support.served import Answer, Served
 

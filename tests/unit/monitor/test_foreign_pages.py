@@ -5,7 +5,7 @@ import base64
 import pytest
 from flask import Flask
 
-from monitor.middleware import make_guard, protect
+from comun.middleware import make_guard, protect
 from tests.support.served import Served
 
 HOST = "monitor.test:5000"

@@ -7,10 +7,10 @@ from unittest.mock import Mock
 import flask
 import pytest
 
+from comun.middleware import HEADERS, OWN_PATHS
 from monitor import web
-from monitor.dashboard.api import make_api
-from monitor.dashboard.runs_api import RunSources, make_runs_api
-from monitor.middleware import HEADERS, OWN_PATHS
+from observatorio.panel.api import make_api
+from observatorio.panel.runs_api import RunSources, make_runs_api
 from tests.support.served import Served
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own

@@ -6,7 +6,7 @@ from flask.testing import FlaskClient
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from monitor.middleware import build_problem_response, is_local, make_guard, wrap_wsgi
+from comun.middleware import build_problem_response, is_local, make_guard, wrap_wsgi
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
 

@@ -11,8 +11,9 @@ from flask.sessions import SecureCookieSessionInterface
 from flask_cors import CORS
 from werkzeug.middleware.proxy_fix import ProxyFix
 
+from comun import middleware
 from comun.errors import StoreUnavailable
-from monitor import middleware, web
+from monitor import web
 from monitor.intake import Intake
 from monitor.serving.asgi import make_asgi_app
 from monitor.serving.shortcut import LateBound

@@ -18,7 +18,7 @@ from comun.http.body import BODY_LIMIT
 from experimento.runs.records import RequestOutcome
 from experimento.workload.load import ClosedModel, OpenModel
 from tests.integration.comun.test_http_client import OWN_ID, load
-from tests.integration.receptor_de_callcenter.test_ordinary_sites import CHUNKED, head, listening, redirect
+from tests.integration.observatorio.probes.test_ordinary_sites import CHUNKED, head, listening, redirect
 
 pytestmark = pytest.mark.extended
 MEGABYTE = bytes(1_000_000)

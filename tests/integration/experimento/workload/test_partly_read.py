@@ -8,7 +8,7 @@ from itertools import chain, repeat
 import pytest
 
 from tests.integration.experimento.workload.test_downloads import CLOSE, MEGABYTE, serving
-from tests.integration.receptor_de_callcenter.test_ordinary_sites import CHUNKED, head
+from tests.integration.observatorio.probes.test_ordinary_sites import CHUNKED, head
 from tests.support import forks
 
 pytestmark = pytest.mark.extended

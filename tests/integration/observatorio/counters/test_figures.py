@@ -14,16 +14,16 @@ from comun.errors import StoreUnavailable
 from comun.ids import new_id
 from comun.messages import Check, Status
 from comun.messaging.queues import RedisQueues
+from comun.store.lease import Lease
 from comun.store.outbox import Outbox
 from experimento.supervision import broker as embedded
-from monitor.counters.buffer import CountBuffer, Tally
-from monitor.counters.call_center import RECENT, CounterStore
-from monitor.counters.time_buckets import Count, list_chunks
-from monitor.dashboard import history
-from monitor.dashboard.availability import WindowFigures, measure_window, plan_window
-from monitor.lease import Lease
-from monitor.observability.watcher import Watcher
-from monitor.targets.journal import Journal
+from observatorio.counters.buffer import CountBuffer, Tally
+from observatorio.counters.call_center import RECENT, CounterStore
+from observatorio.counters.time_buckets import Count, list_chunks
+from observatorio.panel import history
+from observatorio.panel.availability import WindowFigures, measure_window, plan_window
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.watcher import Watcher
 from tests.support.accepted import AcceptedResults
 from tests.support.unconfirmed import fails_once
 from tests.support.waiting import missing, wait_until
@@ -233,7 +233,7 @@ def test_only_one_leads_until_it_falls_silent(bench: Bench) -> None:
 def test_a_lease_that_a_clock_set_back_made_long_or_that_has_no_end_is_cut(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, left: int | None
 ) -> None:
-    monkeypatch.setattr("monitor.lease.DURATION", 100)
+    monkeypatch.setattr("comun.store.lease.DURATION", 100)
     bench.store.set("lease", "a dead leader", px=left)
     lease = Lease(bench.store, "lease")
     assert not lease.renew()

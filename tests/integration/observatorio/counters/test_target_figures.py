@@ -18,9 +18,9 @@ from comun.messages import Check, Status, make_failed
 from comun.messaging.queues import RedisQueues
 from comun.store import maintenance, monitoring, receptor_choice
 from experimento.supervision.target_status import summarize
-from monitor.counters import named
-from monitor.observability.watcher import Watcher
-from monitor.targets.storage import TargetStore
+from observatorio.counters import named
+from observatorio.watch.targets.storage import TargetStore
+from observatorio.watch.watcher import Watcher
 from tests.support import hostile_store, releases
 from tests.support.monitor import Monitor, check
 from tests.support.unconfirmed import fails_once

@@ -14,9 +14,9 @@ from comun.config.receptor_model import parse
 from comun.ids import new_id
 from comun.messages import Check, Status, make_requested
 from comun.store import heartbeat, receptor_choice
-from monitor.counters.time_buckets import Count
-from monitor.targets.events import make_event
-from monitor.targets.journal import Journal
+from observatorio.counters.time_buckets import Count
+from observatorio.watch.targets.events import make_event
+from observatorio.watch.targets.journal import Journal
 from tests.support.monitor import Monitor, check
 from tests.support.waiting import free_port, wait_until
 

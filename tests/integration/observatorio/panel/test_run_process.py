@@ -11,7 +11,7 @@ import pytest
 from comun import files
 from comun.config.settings import Settings
 from comun.i18n.language import use_language
-from monitor.dashboard.run_process import Order, RunProcess, RunRefused
+from observatorio.panel.run_process import Order, RunProcess, RunRefused
 from tests.support.waiting import free_port, wait_until
 
 ORDER = Order(1, 1, "prueba")
@@ -55,7 +55,7 @@ def test_why_a_run_came_to_nothing_is_told_and_the_next_one_may_start(settings: 
 
 def test_one_run_at_a_time_whichever_process_is_asked(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
     in_background = ["sh", "-c", "trap '' INT; exec sleep 60"]  # as all that `make run &` starts
-    monkeypatch.setattr("monitor.dashboard.run_process._build_command", lambda *_: in_background)
+    monkeypatch.setattr("observatorio.panel.run_process._build_command", lambda *_: in_background)
     process = RunProcess(settings)
     one = process.start(ORDER)
     current = process.current()
@@ -75,11 +75,11 @@ def test_one_run_at_a_time_whichever_process_is_asked(settings: Settings, monkey
 def test_asked_twice_to_stop_a_run_is_asked_once(settings: Settings, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second signal would abandon it, and its report with it."""
     sent: list[int] = []
-    monkeypatch.setattr("monitor.dashboard.run_process._build_command", lambda *_: ["sleep", "60"])
+    monkeypatch.setattr("observatorio.panel.run_process._build_command", lambda *_: ["sleep", "60"])
     process = RunProcess(settings)
     one = process.start(ORDER)
     kill = os.kill
-    monkeypatch.setattr("monitor.dashboard.run_process.os.kill", lambda pid, _: sent.append(pid))
+    monkeypatch.setattr("observatorio.panel.run_process.os.kill", lambda pid, _: sent.append(pid))
     process.stop(one)
     process.stop(one)
     assert len(sent) == 1
@@ -91,7 +91,7 @@ def test_a_run_gets_these_settings_and_nothing_of_other_programs(
     settings: Settings, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "de-otro-programa")
-    monkeypatch.setattr("monitor.dashboard.run_process._build_command", lambda *_: ["env"])
+    monkeypatch.setattr("observatorio.panel.run_process._build_command", lambda *_: ["env"])
     process = RunProcess(settings)
     with use_language("en"):
         process.start(ORDER)

@@ -15,7 +15,6 @@ import pytest
 from click.testing import CliRunner
 
 from comun.causes import Code, Obstacle
-from comun.config import target_table
 from comun.http.body import BODY_LIMIT, BodyProgress
 from comun.http.client import HttpError, fetch
 from comun.messages import Reading, Status
@@ -23,18 +22,12 @@ from experimento.cli import check
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
-from monitor.dashboard.target_rows import Entry, build_row
-from monitor.targets.codec import decode_state, encode_state
-from monitor.targets.state import TargetState
+from observatorio.panel.target_rows import Entry, build_row
+from observatorio.watch import target_table
+from observatorio.watch.targets.codec import decode_state, encode_state
+from observatorio.watch.targets.state import TargetState
 from receptor_de_callcenter.once import check_once
-from tests.integration.receptor_de_callcenter.test_ordinary_sites import (
-    CHUNKED,
-    EVENTS,
-    HTML,
-    head,
-    listening,
-    streaming,
-)
+from tests.integration.observatorio.probes.test_ordinary_sites import CHUNKED, EVENTS, HTML, head, listening, streaming
 from tests.support.evidence import write_experiment
 
 pytestmark = pytest.mark.extended

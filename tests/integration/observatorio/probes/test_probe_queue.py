@@ -9,10 +9,9 @@ import pytest
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Conditions, Target
-from receptor_de_callcenter import probe_queue
-from receptor_de_callcenter.event_loop import ProbeLoop
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import FunctionProbe, Probe
+from observatorio.probes import FunctionProbe, Probe, probe_queue
+from observatorio.probes.event_loop import ProbeLoop
+from observatorio.probes.probe_queue import ProbeQueue
 from tests.support.waiting import wait_until
 
 

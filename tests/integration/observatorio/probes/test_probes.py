@@ -13,13 +13,13 @@ import pytest
 import trustme
 
 from comun.causes import Cause, Code
-from comun.config import target_table
 from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
-from receptor_de_callcenter.cause_log import CauseLog
-from receptor_de_callcenter.probe_queue import ProbeQueue
-from receptor_de_callcenter.probes import build_probe
+from observatorio.probes import build_probe
+from observatorio.probes.cause_log import CauseLog
+from observatorio.probes.probe_queue import ProbeQueue
+from observatorio.watch import target_table
 from tests.support.broker_process import BrokerProcess
 from tests.support.raw_server import answering, response
 from tests.support.stub import serving
@@ -85,7 +85,7 @@ def test_an_http_response_gives_its_cause_and_no_secret(raw, keys, cause, caplog
 
 
 def test_every_kind_has_a_probe_and_a_forgotten_one_is_an_error():
-    assert all(import_module(f"receptor_de_callcenter.probes.{name}").build_probe for name in PROBE_MODULES.values())
+    assert all(import_module(f"observatorio.probes.{name}").build_probe for name in PROBE_MODULES.values())
     component = Component("", "smtp", "smtp://mail.invalid")
     with pytest.raises(ConfigurationError, match="smtp"):
         build_probe(Target("mail", component), component)

@@ -19,13 +19,13 @@ from apprise.plugins.slack import NotifySlack
 from apprise.plugins.telegram import NotifyTelegram
 from click.testing import CliRunner
 
-from comun.alerts.channels import FAILURES, channels, describe, read_retry_after
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.log_lines import install_record_factory
 from experimento.cli import send_alert
 from experimento.exits import Exit
+from observatorio.watch.alerts.channels import FAILURES, channels, describe, read_retry_after
 
 DOWN = {
     "kind": "flip",

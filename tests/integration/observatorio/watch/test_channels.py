@@ -5,12 +5,12 @@ import random
 import pytest
 
 from comun import store
-from comun.alerts.channels import DeliveryFailed
 from comun.messaging.queues import RedisQueues
-from monitor.observability.watcher import Watcher
-from monitor.targets.journal import Journal
-from monitor.targets.notify import Notifier
-from tests.integration.monitor.test_target_figures import Suite
+from observatorio.watch.alerts.channels import DeliveryFailed
+from observatorio.watch.targets.journal import Journal
+from observatorio.watch.targets.notify import Notifier
+from observatorio.watch.watcher import Watcher
+from tests.integration.observatorio.counters.test_target_figures import Suite
 
 
 class Operator:
@@ -58,10 +58,10 @@ class Operator:
 
 @pytest.fixture
 def operator(broker_url, monkeypatch):
-    monkeypatch.setattr("monitor.lease.DURATION", 600_000)
-    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0)
-    monkeypatch.setattr("monitor.targets.notify.LONGEST_PAUSE", 0)
-    monkeypatch.setattr("monitor.targets.notify.ATTEMPTS", 5)
+    monkeypatch.setattr("comun.store.lease.DURATION", 600_000)
+    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0)
+    monkeypatch.setattr("observatorio.watch.targets.notify.LONGEST_PAUSE", 0)
+    monkeypatch.setattr("observatorio.watch.targets.notify.ATTEMPTS", 5)
     return Operator(broker_url)
 
 

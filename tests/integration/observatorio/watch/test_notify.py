@@ -12,12 +12,12 @@ from types import SimpleNamespace
 import pytest
 
 from comun import store
-from comun.alerts import channels
 from comun.config.settings import Settings, isolate_environment
-from monitor.lease import Lease
-from monitor.targets import notify
-from monitor.targets.alerts import Alert
-from monitor.targets.journal import Journal
+from comun.store.lease import Lease
+from observatorio.watch.alerts import channels
+from observatorio.watch.targets import notify
+from observatorio.watch.targets.alerts import Alert
+from observatorio.watch.targets.journal import Journal
 from tests.support.waiting import wait_until
 
 
@@ -61,14 +61,14 @@ def hook() -> Iterator[Hook]:
 @pytest.fixture(autouse=True)
 def _long_lease(monkeypatch: pytest.MonkeyPatch) -> None:
     """Renewed once in a test."""
-    monkeypatch.setattr("monitor.lease.DURATION", 600_000)
+    monkeypatch.setattr("comun.store.lease.DURATION", 600_000)
 
 
 ALERT: Alert = {"kind": "flip", "status": "unavailable", "since": 1.0, "text": "ñandú"}
 
 
 def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.01)
+    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0.01)
     settings = Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto")
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
@@ -82,7 +82,7 @@ def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkey
 
 
 def test_a_failed_delivery_logs_its_http_status(broker_url, hook, monkeypatch, caplog):
-    monkeypatch.setattr("monitor.targets.notify.ATTEMPTS", 1)
+    monkeypatch.setattr("observatorio.watch.targets.notify.ATTEMPTS", 1)
     deliver = notify.channels(Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto"))["webhook"]
     client = store.connect(broker_url)
     assert notify.Notifier("webhook", deliver, Journal(client), Lease(client, "lease")).insist(ALERT) is False
@@ -102,8 +102,8 @@ def test_a_command_gets_the_alert_on_its_input(tmp_path: Path) -> None:
 def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_telling_its_address(
     command: str, broker_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.0)
-    monkeypatch.setattr("monitor.targets.notify.ATTEMPTS", 3)
+    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("observatorio.watch.targets.notify.ATTEMPTS", 3)
     deliver = notify.channels(Settings(alert_command=command))["command"]
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
@@ -117,7 +117,7 @@ def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_tellin
 def test_what_another_worker_delivered_meanwhile_is_not_delivered_again(
     broker_url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("monitor.targets.notify.FIRST_PAUSE", 0.0)
+    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0.0)
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
     lease.renew()

@@ -11,14 +11,14 @@ import requests
 from apprise.plugins.base import NotifyBase
 
 from comun import store
-from comun.alerts.channels import FAILURES, channels, describe
-from comun.alerts.pagers import KEY_ATTRIBUTES
-from comun.alerts.stoppage import Stoppage, build_alert
 from comun.causes import Cause, Code
 from comun.config.settings import Settings
 from comun.messages import Status
-from monitor.targets import alerts
-from monitor.targets.state import Flip, TargetState, apply_flip
+from observatorio.watch.alerts.channels import FAILURES, channels, describe
+from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES
+from observatorio.watch.alerts.stoppage import Stoppage, build_alert
+from observatorio.watch.targets import alerts
+from observatorio.watch.targets.state import Flip, TargetState, apply_flip
 from tests.support.inboxes import Sender
 
 UUID = "5b1c0000-0000-4000-8000-000000000000"

@@ -11,13 +11,13 @@ import pytest
 from click.testing import CliRunner
 
 from comun import store
-from comun.alerts.failed_start import alert_failed_start
-from comun.alerts.health import read_failures
-from comun.alerts.services import Service
-from comun.alerts.stoppage import Stoppage, build_alert
 from comun.config.settings import Settings
 from experimento.cli import send_alert
 from experimento.exits import Exit
+from observatorio.watch.alerts.failed_start import alert_failed_start
+from observatorio.watch.alerts.health import read_failures
+from observatorio.watch.alerts.services import Service
+from observatorio.watch.alerts.stoppage import Stoppage, build_alert
 from tests.support.inboxes import HTTP_STATUSES, ChatHandler, Sender, make_alert, serving_inboxes
 from tests.support.seeds import read_seeds
 

@@ -17,11 +17,11 @@ from comun.messages import Check, Role, Status
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from comun.store.target_calls import MAX_RUNS, TargetCalls
-from monitor.counters.buffer import Tally
-from monitor.counters.call_center import CounterStore
 from monitor.intake import Intake
 from monitor.results import Results
-from monitor.targets.schedule import TargetScheduler
+from observatorio.counters.buffer import Tally
+from observatorio.counters.call_center import CounterStore
+from observatorio.watch.targets.schedule import TargetScheduler
 from tests.support.waiting import wait_until
 
 WEB, DB = (Target(name, parse("tcp://127.0.0.1:1"), interval=2) for name in ("web", "db"))

@@ -11,7 +11,7 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import Check, Status
-from monitor.observability.telemetry import MAX_QUEUED_BATCHES, make_tracer
+from observatorio.watch.telemetry import MAX_QUEUED_BATCHES, make_tracer
 from tests.support.waiting import wait_until
 
 

@@ -5,10 +5,10 @@ import threading
 import time
 
 from comun import store
-from comun.alerts.channels import channels
-from comun.alerts.watchdog import Watchdog, ping
 from comun.config.settings import Settings
 from comun.store import monitoring
+from observatorio.watch.alerts.channels import channels
+from observatorio.watch.alerts.watchdog import Watchdog, ping
 from tests.support.inboxes import serving_inboxes
 from tests.support.waiting import wait_until
 from tests.support.watched import serving_world
@@ -27,7 +27,7 @@ def keep_reporting(client, alerts, number):
 
 
 def test_of_two_watchdogs_one_alerts_and_a_users_service_is_no_cause(broker_url, monkeypatch):
-    monkeypatch.setattr("comun.alerts.watchdog.LEASE", 600)
+    monkeypatch.setattr("observatorio.watch.alerts.watchdog.LEASE", 600)
     alerts, client = [], store.connect(broker_url)
     watchdogs = [make_watchdog(broker_url, alerts) for _ in range(2)]
     client.set(store.GIVEN_UP, "mailer,callcenter-2")

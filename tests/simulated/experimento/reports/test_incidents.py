@@ -5,12 +5,12 @@ from html import unescape
 
 import pytest
 
-from comun.incidents import Incident, compute_reliability
 from comun.messages import Status
 from experimento.reports import formats
 from experimento.reports.run_events import NONE
 from experimento.runs import detection, run_folder
 from experimento.system.evidence.monitor_api import MonitorApi
+from observatorio.watch.incidents import Incident, compute_reliability
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 

@@ -7,9 +7,9 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import DEADLINE, Check, Status
-from monitor.counters.batch import aggregate_batch
-from monitor.counters.latency import BINS, BUCKETS, find_bins, find_buckets
-from monitor.counters.time_buckets import (
+from observatorio.counters.batch import aggregate_batch
+from observatorio.counters.latency import BINS, BUCKETS, find_bins, find_buckets
+from observatorio.counters.time_buckets import (
     HOUR,
     LEVELS,
     MINUTE,
@@ -27,8 +27,8 @@ from monitor.counters.time_buckets import (
     unpack_chunk,
     unpack_sketches,
 )
-from monitor.dashboard import availability, history
-from monitor.dashboard.availability import (
+from observatorio.panel import availability, history
+from observatorio.panel.availability import (
     WINDOWS,
     Sample,
     Share,

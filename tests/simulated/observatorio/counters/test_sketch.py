@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from monitor.counters.latency import ACCURACY, compute_percentile
-from tests.unit.monitor.test_sketch import sketch
+from observatorio.counters.latency import ACCURACY, compute_percentile
+from tests.unit.observatorio.counters.test_sketch import sketch
 
 
 def nearest_rank(durations: list[int], share: float) -> int:

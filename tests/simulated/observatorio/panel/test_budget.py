@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from monitor.dashboard.availability import Share
-from monitor.dashboard.budget import BLOCKS, estimate_failure_rate
+from observatorio.panel.availability import Share
+from observatorio.panel.budget import BLOCKS, estimate_failure_rate
 
 MINUTES, REQUESTS = 360, 300  # of a stretch; of a minute
 STRETCHES = 400  # decision 0008: 2,000

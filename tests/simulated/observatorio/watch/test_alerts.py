@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from monitor.targets.alerts import Receptor, apply_answers
-from tests.unit.monitor.test_alerts import DEFAULT, answers
+from observatorio.watch.targets.alerts import Receptor, apply_answers
+from tests.unit.observatorio.watch.test_alerts import DEFAULT, answers
 
 
 @pytest.mark.parametrize("count", [10_000, pytest.param(100_000, marks=pytest.mark.slow)])

@@ -10,7 +10,7 @@ from experimento.faults import report as fault_report
 from experimento.reports.formats import FORMATS, render
 from experimento.reports.judge_folder import judge_folder
 from experimento.workload.run import FinishedRun
-from monitor.dashboard import runs
+from observatorio.panel import runs
 from tests.support.made_run import make_run, write_run
 from tests.unit.experimento.faults.test_fault_verdicts import HEALTHY, played
 

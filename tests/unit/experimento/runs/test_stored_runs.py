@@ -19,7 +19,7 @@ from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records, run_folder, stored_messages, trails
 from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.workload.client import classify_error
-from monitor.dashboard.runs import Runs
+from observatorio.panel.runs import Runs
 from tests.support import releases
 from tests.support.releases import FIRST, FIXTURES, SECOND
 

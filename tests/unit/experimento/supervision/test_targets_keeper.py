@@ -5,11 +5,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.i18n.language import use_language
 from experimento.supervision import targets_keeper
 from experimento.supervision.targets_keeper import LOSS_DELAY, TargetsKeeper
+from observatorio.watch import targets_file
 
 
 def web(name, query):

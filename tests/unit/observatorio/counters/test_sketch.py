@@ -1,6 +1,6 @@
 import pytest
 
-from monitor.counters.latency import BUCKETS, compute_percentile, find_buckets
+from observatorio.counters.latency import BUCKETS, compute_percentile, find_buckets
 
 
 def sketch(durations: list[int]) -> list[int]:

@@ -2,9 +2,9 @@ from typing import Any
 
 import pytest
 
-from monitor.counters.time_buckets import WIDTH, Count, Increments, locate_counters
-from monitor.dashboard.availability import Share
-from monitor.dashboard.budget import (
+from observatorio.counters.time_buckets import WIDTH, Count, Increments, locate_counters
+from observatorio.panel.availability import Share
+from observatorio.panel.budget import (
     BLOCKS,
     DAY,
     WINDOWS,

@@ -8,7 +8,7 @@ import pytest
 
 from comun.installation import ROOT
 from comun.stats import intervals as reference
-from monitor.dashboard.intervals import compute_exact_interval
+from observatorio.panel.intervals import compute_exact_interval
 
 
 def samples():
@@ -30,7 +30,7 @@ def test_the_bounds_are_those_of_scipy():
 
 def test_the_panel_and_the_budget_load_neither_scipy_nor_numpy():
     code = (
-        "import sys; from monitor.dashboard import api, availability, budget, runs_api;"
+        "import sys; from observatorio.panel import api, availability, budget, runs_api;"
         "share = availability.Share(9, 10); share.as_json(); budget.failing([share]);"
         "assert not {'scipy', 'numpy'} & set(sys.modules)"
     )

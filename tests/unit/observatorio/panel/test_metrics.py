@@ -8,19 +8,19 @@ from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 from prometheus_client.samples import Sample
 
-from comun.alerts.health import ChannelFailure
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
-from comun.incidents import Incident
 from comun.messages import Status
-from monitor.counters.latency import BINS, BOUNDS
-from monitor.counters.time_buckets import Chunk
-from monitor.dashboard import target_metrics
-from monitor.dashboard.metrics import build_registry
-from monitor.dashboard.snapshot import Snapshot, make_empty_snapshot
-from monitor.dashboard.target_rows import Entry
-from monitor.targets.alerts import Receptor
-from monitor.targets.roster import build_roster
+from observatorio.counters.latency import BINS, BOUNDS
+from observatorio.counters.time_buckets import Chunk
+from observatorio.panel import target_metrics
+from observatorio.panel.metrics import build_registry
+from observatorio.panel.snapshot import Snapshot, make_empty_snapshot
+from observatorio.panel.target_rows import Entry
+from observatorio.watch.alerts.health import ChannelFailure
+from observatorio.watch.incidents import Incident
+from observatorio.watch.targets.alerts import Receptor
+from observatorio.watch.targets.roster import build_roster
 
 ROOT = Path(__file__).parents[3]
 DEPLOY = ROOT / "deploy"

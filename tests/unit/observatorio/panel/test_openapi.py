@@ -15,22 +15,22 @@ from comun.messages import Check, Status
 from comun.store.outbox import Outbox
 from comun.store.receptor_choice import Choice
 from experimento.runs import records
-from monitor.counters.call_center import CounterStore
-from monitor.dashboard import budget, history, panel_state, runs_api
-from monitor.dashboard.api import Sources, make_api
-from monitor.dashboard.openapi import describe_api, get_document
-from monitor.dashboard.panel import Panel, compute_etag
-from monitor.dashboard.run_process import RunProcess
-from monitor.dashboard.runs import Runs
-from monitor.dashboard.runs_api import RunSources, make_runs_api
-from monitor.dashboard.snapshot import make_empty_snapshot
-from monitor.heartbeats import make_heartbeats
 from monitor.intake import Intake
 from monitor.results import Results
-from monitor.targets.alerts import Flip, Receptor, build_flip_event
-from monitor.targets.events import Event
-from monitor.targets.journal import Journal
 from monitor.web import create_app
+from observatorio.counters.call_center import CounterStore
+from observatorio.panel import budget, history, panel_state, runs_api
+from observatorio.panel.api import Sources, make_api
+from observatorio.panel.openapi import describe_api, get_document
+from observatorio.panel.panel import Panel, compute_etag
+from observatorio.panel.run_process import RunProcess
+from observatorio.panel.runs import Runs
+from observatorio.panel.runs_api import RunSources, make_runs_api
+from observatorio.panel.snapshot import make_empty_snapshot
+from observatorio.watch.job_calls import make_heartbeats
+from observatorio.watch.targets.alerts import Flip, Receptor, build_flip_event
+from observatorio.watch.targets.events import Event
+from observatorio.watch.targets.journal import Journal
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.25

@@ -8,13 +8,13 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
+from comun.middleware import make_guard, wrap_wsgi
 from experimento.stats.requirements import MetricKind
-from monitor.dashboard.responses import REQUIREMENT_KINDS
-from monitor.dashboard.run_process import Order, RunProcess, RunRefused
-from monitor.dashboard.runs import MAX_RUNS, Runs
-from monitor.dashboard.runs_api import REPORT_POLICY, RunSources, make_runs_api
-from monitor.middleware import make_guard, wrap_wsgi
 from monitor.web import create_app
+from observatorio.panel.responses import REQUIREMENT_KINDS
+from observatorio.panel.run_process import Order, RunProcess, RunRefused
+from observatorio.panel.runs import MAX_RUNS, Runs
+from observatorio.panel.runs_api import REPORT_POLICY, RunSources, make_runs_api
 
 SUMMARY = {
     "verdict": "met",

@@ -2,11 +2,11 @@ from typing import Any
 
 from comun.ids import new_id
 from comun.messages import LEGS, Check, Status
-from monitor.counters.latency import BUCKETS
-from monitor.counters.time_buckets import SECOND, WIDTH, Chunk, Count, locate_counters
-from monitor.dashboard import snapshot
-from monitor.dashboard.panel_state import build_state, describe_check, plan_panel
-from monitor.targets.alerts import Receptor
+from observatorio.counters.latency import BUCKETS
+from observatorio.counters.time_buckets import SECOND, WIDTH, Chunk, Count, locate_counters
+from observatorio.panel import snapshot
+from observatorio.panel.panel_state import build_state, describe_check, plan_panel
+from observatorio.watch.targets.alerts import Receptor
 
 NOW = 1_790_000_000.0
 

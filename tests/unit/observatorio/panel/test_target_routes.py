@@ -11,9 +11,9 @@ from comun.config.targets import Heartbeat, Target, Targets
 from comun.errors import StoreUnavailable
 from comun.ids import add_target_key, new_id
 from comun.messages import make_failed
-from monitor.heartbeats import make_heartbeats, map_heartbeat_tokens
-from monitor.middleware import PROBLEM, make_guard, protect, split_query_token
+from comun.middleware import PROBLEM, make_guard, protect, split_query_token
 from monitor.web import create_app
+from observatorio.watch.job_calls import make_heartbeats, map_heartbeat_tokens
 from tests.support.monitor import check
 
 NOW = 1_790_000_000_000_000

@@ -7,8 +7,8 @@ import pytest
 from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.targets import Target
-from receptor_de_callcenter.cause_log import BURST, REFILL, CauseLog
-from receptor_de_callcenter.failures import Failure
+from observatorio.probes.cause_log import BURST, REFILL, CauseLog
+from observatorio.probes.failures import Failure
 
 SHOP = Target("shop", parse("http://127.0.0.1:1/"))
 ERROR, BUSY = (Failure(Cause(Code.STATUS, f"HTTP {status}")) for status in (500, 503))

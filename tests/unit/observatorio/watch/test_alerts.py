@@ -3,7 +3,7 @@ import pytest
 from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Check, Status
-from monitor.targets.alerts import (
+from observatorio.watch.targets.alerts import (
     Receptor,
     Thresholds,
     apply_answers,

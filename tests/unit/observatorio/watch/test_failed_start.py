@@ -3,7 +3,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from comun.alerts.failed_start import alert_failed_start
+from observatorio.watch.alerts.failed_start import alert_failed_start
 
 
 @pytest.fixture
@@ -12,7 +12,7 @@ def post(monkeypatch, tmp_path):
     monkeypatch.setenv("ALERT_WEBHOOK", "http://127.0.0.1:9/alerts")
     monkeypatch.setenv("ALERT_URLS_FILE", str(tmp_path / "missing"))  # one unusable channel does not silence another
     post = Mock()
-    monkeypatch.setattr("comun.alerts.channels.post", post)
+    monkeypatch.setattr("observatorio.watch.alerts.channels.post", post)
     return post
 
 

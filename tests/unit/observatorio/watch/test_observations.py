@@ -7,8 +7,8 @@ from comun.i18n.language import use_language
 from comun.ids import new_id
 from comun.messages import Check, Status, encode, make_requested
 from comun.store.heartbeat import filter_running
-from monitor.observability.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
-from monitor.targets.events import describe_event, make_event
+from observatorio.watch.targets.events import describe_event, make_event
+from observatorio.watch.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.0

@@ -2,7 +2,7 @@
 
 import pytest
 
-from comun.alerts.refusal import RefusalJudge
+from observatorio.watch.alerts.refusal import RefusalJudge
 
 
 def list_alerts(judge, *phases):

@@ -2,9 +2,9 @@
 
 import pytest
 
-from comun.alerts.stoppage import Facts, Stoppage, StoppageJudge
 from comun.causes import Cause, Code
 from comun.store.monitoring import MonitoringReport
+from observatorio.watch.alerts.stoppage import Facts, Stoppage, StoppageJudge
 
 EPOCH = 1_790_000_000
 CLIENT = Cause(Code.CLIENT, "EMFILE")

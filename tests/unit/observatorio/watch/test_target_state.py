@@ -6,15 +6,15 @@ import pytest
 
 from comun.causes import Cause, Code
 from comun.ids import add_target_key, new_id, target_key
-from comun.incidents import Incident, compute_reliability
 from comun.messages import Check, Status, make_failed
 from comun.store import entries
-from monitor.counters import named_layout
-from monitor.counters.time_buckets import Count, cover_range, list_chunks, sum_counters
-from monitor.targets.alerts import build_flip_alert, build_flip_event
-from monitor.targets.codec import decode_state, encode_state
-from monitor.targets.events import rebuild_incidents
-from monitor.targets.state import Flip, TargetState, Thresholds, apply_flip, apply_named_answers
+from observatorio.counters import named_layout
+from observatorio.counters.time_buckets import Count, cover_range, list_chunks, sum_counters
+from observatorio.watch.incidents import Incident, compute_reliability
+from observatorio.watch.targets.alerts import build_flip_alert, build_flip_event
+from observatorio.watch.targets.codec import decode_state, encode_state
+from observatorio.watch.targets.events import rebuild_incidents
+from observatorio.watch.targets.state import Flip, TargetState, Thresholds, apply_flip, apply_named_answers
 from tests.support.hostile_store import BAD
 
 START = 1_795_000_000

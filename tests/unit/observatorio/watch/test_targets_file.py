@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from comun.config import targets_file
 from comun.config.settings import Settings
 from comun.config.targets import Heartbeat
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
 from comun.ids import target_key
 from experimento.supervision.target_checks import load_checked
+from observatorio.watch import targets_file
 
 ROOT = Path(__file__).parents[3]
 SECRET = "s3cr3t/and+more#0123"  # noqa: S105 the test's own

@@ -5,7 +5,7 @@ import pytest
 
 from comun.ids import new_id
 from comun.messages import Check, Hop, Route, Status
-from monitor.observability.telemetry import build_spans, encode_traces, make_tracer
+from observatorio.watch.telemetry import build_spans, encode_traces, make_tracer
 
 FIRST = 1_795_000_000_000_123
 

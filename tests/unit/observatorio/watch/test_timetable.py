@@ -7,7 +7,7 @@ import pytest
 
 from comun.config.receptor_model import parse
 from comun.config.targets import Target
-from monitor.targets.timetable import Timetable, compute_in_flight_limit
+from observatorio.watch.targets.timetable import Timetable, compute_in_flight_limit
 
 MODEL = parse("bernoulli")
 

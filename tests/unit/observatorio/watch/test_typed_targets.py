@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from comun.config import targets_file
 from comun.config.settings import Settings
-from comun.config.target_table import TargetsFile
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
 from comun.inputs import typed_file
 from experimento.system.reading import parse_system
+from observatorio.watch import targets_file
+from observatorio.watch.target_table import TargetsFile
 
 WEB = '[[target]]\nname = "a"\nurl = "http://127.0.0.1:1/health"\n'
 MONDAY = datetime(2027, 3, 1, tzinfo=UTC).timestamp()
