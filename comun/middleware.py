@@ -14,7 +14,7 @@ from weakref import WeakKeyDictionary
 
 from flask import Flask, Response, current_app, has_request_context, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
-from werkzeug.exceptions import Forbidden, HTTPException, InternalServerError, Unauthorized
+from werkzeug.exceptions import BadRequest, Forbidden, HTTPException, InternalServerError, Unauthorized
 from werkzeug.wrappers import Request
 
 from comun.errors import AcceptanceUncertain, SuiteError
@@ -25,6 +25,7 @@ from comun.messaging.code_watch import CodeWatch
 log = logging.getLogger(__name__)
 code_watches: WeakKeyDictionary[Flask, CodeWatch] = WeakKeyDictionary()  # `app.extensions` would end the shortcut
 Environ = dict[str, Any]
+Query = Mapping[str, str]
 Guard = Callable[[Environ], HTTPException | None]
 Headers = list[tuple[str, str]]
 Start = Callable[..., Any]
@@ -36,6 +37,7 @@ HEARTBEATS = "/heartbeat/"  # + a target's name
 _SHORTEST_TOKEN = 16  # characters
 # What a job can report in words. PowerShell's `$?` is True or False.
 _JOB_REPORTS = {"start": "start", "fail": "fail", "log": "log", "true": "0", "false": "fail"}
+MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN_PREFIX = "/health/"  # health probes need no token
@@ -162,6 +164,24 @@ def add_own_headers(
     if not _ADDED_NAMES.isdisjoint(present):
         added = [(name, value) for name, value in added if name.lower() not in present]
     return [*headers, *added]
+
+
+def read_query() -> Query:
+    """Return the request's query parameters. Raises BadRequest if one is repeated."""
+    if repeated := [name for name in request.args if len(request.args.getlist(name)) > 1]:
+        raise BadRequest(_("Parámetro repetido: {names}.", names=", ".join(repeated)))
+    return request.args.to_dict()
+
+
+def allow_parameters(*known: str) -> None:
+    """Raise BadRequest if the request has a query parameter that is repeated or not in `known`."""
+    refuse_unknown_parameters(read_query(), *known)
+
+
+def refuse_unknown_parameters(query: Query, *known: str) -> None:
+    """Raise BadRequest if the query has a parameter that is not in `known`."""
+    if unknown := set(query) - set(known):
+        raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
 
 
 def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:

@@ -1,7 +1,7 @@
 """The monitor role: accepts checks over HTTP, stores their results and re-sends lost checks.
 
-The modules at this level are the request path. `counters` counts checks, `targets` follows their state and alerts,
-`observability` watches the suite, `dashboard` serves the panel and the metrics, and `serving` is the ASGI entry point.
+Read `web.py` and `tasks.py` first. `app.py` and `worker.py` assemble them with the panel and the watching of targets,
+which are in `observatorio`. `serving` is the ASGI entry point.
 """
 
 import comun  # noqa: F401 registers the old import paths

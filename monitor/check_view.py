@@ -1,16 +1,15 @@
 """Adapt one handler of `GET /status` to Flask, so that the view and the shortcut (`serving/`) run the same code."""
 
 import inspect
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from flask import Response, current_app, request
-from werkzeug.exceptions import BadRequest, MethodNotAllowed
+from werkzeug.exceptions import MethodNotAllowed
 
-from comun.i18n.language import _
+from comun.middleware import Query, read_query
 from monitor.intake import Intake
 
-Query = Mapping[str, str]
 Accept = Callable[[], Awaitable[str]]  # accepts a check and returns its id
 Handler = Callable[[Query, Accept], Any]  # a coroutine function that returns what a Flask view returns
 # Key of the WSGI environment: the id or the error of a check that the shortcut accepted before it fell back to Flask.
@@ -50,10 +49,3 @@ class CheckView:
         if isinstance(outcome, Exception):
             raise outcome
         return outcome or self.intake.accept()
-
-
-def read_query() -> Query:
-    """Return the request's query parameters. Raises BadRequest if one is repeated."""
-    if repeated := [name for name in request.args if len(request.args.getlist(name)) > 1]:
-        raise BadRequest(_("Parámetro repetido: {names}.", names=", ".join(repeated)))
-    return request.args.to_dict()

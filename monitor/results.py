@@ -7,10 +7,11 @@ from typing import Protocol, cast
 import orjson
 import redis
 
-from comun import causes, store
+from comun import store
 from comun.ids import requested_at
-from comun.messages import PATH_HOPS, Check, Reading, Status, add_reading, make_failed
+from comun.messages import Check
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
+from comun.store.result_codec import decode_result, encode_result
 from comun.store.script import Script
 
 
@@ -34,7 +35,7 @@ class Counting(Protocol):
         """Count re-sent checks."""
 
 
-# Stores and counts results atomically, so that a killed worker neither loses nor repeats a count (cost: decision 0011).
+# Stores and counts results atomically, so that a killed worker neither loses nor repeats a count (cost: decision 0008).
 # Arguments: the outbox key; the batch key (may be empty); the number of parts; for each part a bucket key, the number
 # of checks, their ids and their results; then the counting commands. A check is new if it is in the outbox and has no
 # stored result. If any check is not new, nothing is stored, and the script returns the index and stored result (or '')
@@ -207,36 +208,3 @@ def _make_bucket_key(check_id: str) -> str:
 def _decode_stored(check_id: str, packed: str) -> Check | None:
     """Decode a stored result; return None if it is corrupt."""
     return entries.decode_single(store.RESULTS, packed, lambda packed: decode_result(check_id, packed))
-
-
-def encode_result(check: Check) -> str:
-    """Encode a result: the status and the hop times after the first, `|` and any reading, `;` and any cause."""
-    json_array = orjson.dumps((check.status, *check.trail[1:]))
-    numbers = json_array[1:-1].decode()  # without the brackets
-    if type(check) is Check:  # only its subclass can have a reading or a cause
-        return numbers
-    if reading := check.reading:
-        numbers = f"{numbers}|{','.join(map(str, reading.encode()))}"
-    cause = check.cause
-    if cause is None or cause == causes.UNRECORDED:
-        return numbers
-    return f"{numbers};{cause.packed}"
-
-
-def decode_result(check_id: str, packed: str) -> Check:
-    """Decode and validate the output of `encode_result`. Raises ValueError or OverflowError."""
-    numbers, _mark, cause = packed.partition(";")
-    numbers, _mark, reading = numbers.partition("|")
-    status, *times = map(int, numbers.split(","))
-    check = Check(check_id, Status(status), (requested_at(check_id), *times))
-    for microseconds in check.trail:
-        entries.parse_time(microseconds / 1_000_000)
-    expected_hops = 2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
-    if check.status is Status.IN_FLIGHT or len(check.trail) != expected_hops:
-        raise ValueError("not an end")
-    if cause and check.status is Status.UNAVAILABLE:
-        check = make_failed(check_id, check.trail, causes.unpack(cause))
-    if reading:
-        values = [int(value) for value in reading.split(",")]
-        check = add_reading(check, Reading.decode(values))
-    return check

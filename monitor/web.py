@@ -21,18 +21,25 @@ from comun.ids import get_key, parse_id
 from comun.ledger_format import format_lines
 from comun.messages import Check, Status
 from comun.messaging.code_watch import CodeWatch
-from comun.middleware import build_accepted_response, build_problem_response, code_watches, handle_error
+from comun.middleware import (
+    MAX_WAITERS,
+    Query,
+    allow_parameters,
+    build_accepted_response,
+    build_problem_response,
+    code_watches,
+    handle_error,
+    refuse_unknown_parameters,
+)
 from comun.store.outbox import Outbox
 from comun.store.target_calls import TargetCalls
 from comun.text import clean
-from monitor.check_view import Accept, CheckView, Query, read_query
+from monitor.check_view import Accept, CheckView
 from monitor.intake import Intake
 from monitor.results import Results
 
 __all__ = [
     "LONGEST_WAIT",
-    "MAX_WAITERS",
-    "allow_parameters",
     "build_problem_response",
     "create_app",
     "wait_for_result",
@@ -40,7 +47,6 @@ __all__ = [
 ]
 
 LONGEST_WAIT = 30.0  # seconds
-MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 
 
 def create_app(
@@ -135,16 +141,6 @@ def watch_routes(app: Flask, code_watch: CodeWatch) -> None:
             code_watch.add_entry_point(view.handler)
 
 
-def allow_parameters(*known: str) -> None:
-    """Raise BadRequest if the request has a query parameter that is repeated or not in `known`."""
-    _refuse_unknown(read_query(), *known)
-
-
-def _refuse_unknown(query: Query, *known: str) -> None:
-    if unknown := set(query) - set(known):
-        raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
-
-
 def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | None:
     """Poll for a check's result for up to `seconds`; return None on timeout."""
     deadline = time.monotonic() + seconds
@@ -196,7 +192,7 @@ def _parse_check_id(check_id: str) -> str:
 
 
 def _parse_wait(query: Query) -> float | None:
-    _refuse_unknown(query, "wait", "target")
+    refuse_unknown_parameters(query, "wait", "target")
     text = query.get("wait")
     if text is None:
         return None

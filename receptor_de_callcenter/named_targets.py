@@ -19,12 +19,13 @@ from comun.ids import get_key
 from comun.messages import Check
 from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
-from observatorio.probes import Probe, SimulatedProbe, build_probe, simulated_cause
+from observatorio.probes import Probe, build_probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.failures import Failure
 from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.availability import simulate_response
 from receptor_de_callcenter.background import with_answer
+from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulated_cause
 
 log = logging.getLogger(__name__)
 SHARE_AFTER = 2.0  # seconds of waiting for a probe after which a target's checks share one

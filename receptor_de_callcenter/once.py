@@ -14,10 +14,11 @@ from comun.config.targets import CeleryQueue, Heartbeat, Target
 from comun.errors import ConfigurationError
 from comun.installation import WORK_DIR
 from comun.messages import Reading
-from observatorio.probes import SimulatedProbe, build_probe
+from observatorio.probes import build_probe
 from observatorio.probes.failures import Failure
 from observatorio.probes.probe_queue import ProbeQueue
 from observatorio.probes.queue_once import CheckOutcome, check_queues_once
+from receptor_de_callcenter.simulated_probe import SimulatedProbe
 
 __all__ = ["CheckOutcome", "check_once"]
 

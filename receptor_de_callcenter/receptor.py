@@ -12,13 +12,14 @@ from comun.errors import WrongResult, exit_if_misconfigured
 from comun.i18n.language import _, use_session_language
 from comun.messaging.bus import Bus
 from comun.store.receptor_choice import ActiveReceptor
-from observatorio.probes import SimulatedProbe, build_probe, simulated_cause
+from observatorio.probes import build_probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import bernoulli, simulate_response
 from receptor_de_callcenter.components import build_default_target
 from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
+from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulated_cause
 
 log = logging.getLogger(__name__)
 

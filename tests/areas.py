@@ -16,7 +16,7 @@ PATH_PARTS = {
         *("test_load", "test_golden", "test_output", "test_plan_command", "test_measuring_guides"),
     ),
     "targets": (
-        *("target", "receptor", "probe", "alert", "test_notify", "test_pagers", "test_watchdog", "test_conditions"),
+        *("target", "receptor", "probe", "alert", "/watch/", "test_conditions"),
         *("test_always_on", "test_unattended", "test_operator_guides", "test_panel_incident", "test_recipes"),
     ),
     "project": ("/project/", "bench", "test_released", "test_upgrade", "test_aliases", "test_makefile"),

@@ -32,7 +32,8 @@ class Kind(NamedTuple):
         return LOCALE / self.language / "LC_MESSAGES" / f"{self.domain}.po"
 
 
-_FOLDERS = ("comun", "experimento", "log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter")
+_ROLES = ("log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter")
+_FOLDERS = ("comun", "experimento", "observatorio", *_ROLES)
 KINDS = (
     Kind(
         OURS,

@@ -38,6 +38,7 @@ ROOT = Path(__file__).parents[1]
 CORE = (
     "comun",
     "log_manager",
+    "observatorio/watch",
     "experimento/stats",
     "experimento/judgement",
     "experimento/comparison",

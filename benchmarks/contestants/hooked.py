@@ -8,7 +8,13 @@ from benchmarks.stand import Stand
 from comun.config.settings import ROOT
 from comun.messages import Role
 
-PACKAGES = {"celery_accounting", "comun", "experimento", *(role.module.partition(".")[0] for role in Role)}
+PACKAGES = {
+    "celery_accounting",
+    "comun",
+    "experimento",
+    "observatorio",
+    *(role.module.partition(".")[0] for role in Role),
+}
 HOOK = "\napp.before_request(lambda: None)\n"
 
 

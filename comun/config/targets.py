@@ -1,4 +1,4 @@
-"""Named targets: the components that the suite checks besides the call center. `targets_file` reads them."""
+"""Named targets: the components that the suite checks besides the call center. `observatorio.watch` reads them."""
 
 import re
 import unicodedata
@@ -130,6 +130,17 @@ class Targets:
 
 
 NO_TARGETS = Targets()
+_loaded: list[Targets] = []  # by the launcher of this process
+
+
+def record_loaded(targets: Targets) -> None:
+    """Note which targets this process works with, so that its heartbeat reports their version."""
+    _loaded.append(targets)
+
+
+def get_loaded_version() -> str | None:
+    """Return the version of this process's targets: empty without a file, and None if its role needs no targets."""
+    return _loaded[-1].current().version if _loaded else None
 
 
 def compose_name(name: str) -> str:

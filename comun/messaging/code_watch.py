@@ -38,14 +38,14 @@ _TICK = 1.0  # seconds between two samples of the stacks
 _STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get stuck too
 _RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
 _MAX_TEXT = 2_000  # characters of an exception
-_PACKAGES = {"comun", *(role.module.partition(".")[0] for role in Role)}
+_PACKAGES = {"comun", "observatorio", *(role.module.partition(".")[0] for role in Role)}
 # These modules only call a role's code.
 _PLUMBING = (
     "comun.aliases",
     "comun.messaging.",
+    "comun.middleware",
     "comun.store.",
     "monitor.check_view",
-    "comun.middleware",
     "experimento.",
     "__main__",
 )

@@ -12,12 +12,12 @@ from typing import Any, cast
 import redis
 
 from comun import store
+from comun.config.targets import get_loaded_version
 from comun.errors import StoreUnavailable
 from comun.ids import parse_id
 from comun.store import entries
 from comun.store.listening import Listener
 from comun.store.retry import Loop, list_failing_loops
-from observatorio.watch import targets_file
 
 PERIOD = 1.0  # seconds between two beats
 MAX_SILENCE = 5.0  # seconds after which a silent worker counts as gone
@@ -63,7 +63,7 @@ def make_loop(
             "host": host,
             "started": started_at.setdefault(pid, now),
             "beat": now,
-            "targets": targets_file.get_loaded_version(),
+            "targets": get_loaded_version(),
             "queues": queues(),
             **(fields or {}),
         }

@@ -27,13 +27,9 @@ _CELERY = (  # a worker imports most of these only as it starts
 )
 _BUS = ("comun.messaging.bus", "comun.messaging.redis_transport", "comun.store.receptor_choice")
 _MONITOR = (
-    *("observatorio.panel.api", "observatorio.panel.runs_api", "observatorio.watch.job_calls", "monitor.serving.asgi"),
-    *(
-        "observatorio.watch.watcher",
-        "monitor.resend",
-        "observatorio.watch.targets.notify",
-        "observatorio.watch.targets.schedule",
-    ),
+    *("monitor.serving.asgi", "monitor.resend", "observatorio.panel.api", "observatorio.panel.runs_api"),
+    *("observatorio.watch.job_calls", "observatorio.watch.watcher"),
+    *("observatorio.watch.targets.notify", "observatorio.watch.targets.schedule"),
 )
 _WORKER = (*_CELERY, *_POOLS, *_STORE, *_BUS)
 _TARGETS = ("observatorio.watch.target_table",)  # the reader of the targets file, with pydantic

@@ -21,8 +21,8 @@ from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
 from comun.i18n.language import _
-from comun.middleware import CHECKS, Environ, EnvironHook, Guard, Start, Wsgi, handle_error, wrap_wsgi
-from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView, Query
+from comun.middleware import CHECKS, Environ, EnvironHook, Guard, Query, Start, Wsgi, handle_error, wrap_wsgi
+from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView
 from monitor.intake import Intake
 
 log = logging.getLogger(__name__)

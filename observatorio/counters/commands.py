@@ -7,7 +7,7 @@ from redis.client import NEVER_DECODE, Pipeline
 from comun.ids import parse_id
 from comun.messages import Check
 from comun.store import Command
-from monitor.results import decode_result, encode_result
+from comun.store.result_codec import decode_result, encode_result
 from observatorio.counters.time_buckets import Chunk, ChunkIncrements
 
 COUNTERS_PER_COMMAND = 500  # counters per BITFIELD command; Lua's stack holds 8,000 values

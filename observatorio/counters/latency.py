@@ -2,7 +2,7 @@
 
 See Masson, Rim and Lee (2019), "DDSketch: a fast and fully-mergeable quantile sketch with relative-error guarantees",
 PVLDB 12(12), 2195-2205. Bucket k counts values in (γᵏ⁻¹, γᵏ], where γ = (1 + a) / (1 - a). It is represented by 2γᵏ /
-(γ + 1), whose relative error is at most `a` (ACCURACY). Sketches are merged by adding their counts (decision 0014).
+(γ + 1), whose relative error is at most `a` (ACCURACY). Sketches are merged by adding their counts (decision 0015).
 """
 
 from bisect import bisect_left

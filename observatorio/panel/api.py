@@ -15,8 +15,8 @@ from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.ids import get_key, requested_at
 from comun.messages import DEADLINE, Check, Status
+from comun.middleware import allow_parameters
 from comun.store.outbox import Outbox
-from monitor.web import allow_parameters
 from observatorio.counters.call_center import RECENT, CounterStore
 from observatorio.panel import badges, history, pages, query, targets_api
 from observatorio.panel.availability import Share
@@ -48,7 +48,8 @@ class Sources(NamedTuple):
 
 def make_api(sources: Sources) -> Blueprint:
     """Build the blueprint, without opening any connection."""
-    api = Blueprint("api", __name__)
+    api = Blueprint("api", __name__, template_folder="templates")
+    api.record_once(lambda state: pages.serve_static_files(state.app))
     board = sources.board or TargetBoard(
         sources.journal.client, Settings(monitor_target=sources.target, check_deadline=sources.deadline)
     )

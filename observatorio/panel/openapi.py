@@ -6,7 +6,7 @@ from typing import Any
 
 from comun.i18n.language import LANGUAGES, N_, _, current, use_language
 from comun.messages import Status
-from monitor.web import MAX_WAITERS
+from comun.middleware import MAX_WAITERS
 from observatorio.counters.call_center import RECENT
 from observatorio.panel import responses, targets_api
 from observatorio.panel.history import WINDOW_PATTERN

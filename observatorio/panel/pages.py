@@ -1,8 +1,10 @@
-"""Render the two HTML pages, the panel and the API documentation, in the request's language."""
+"""Render the two HTML pages, the panel and the API documentation, in the request's language, and serve their files."""
 
+from pathlib import Path
 from typing import Any
 
-from flask import Response, after_this_request, render_template
+from flask import Flask, Response, after_this_request, render_template, send_from_directory
+from werkzeug.exceptions import NotFound
 
 from comun.causes import JOB_TEXTS, Code
 from comun.i18n.figures import percent
@@ -12,6 +14,19 @@ from observatorio.panel.openapi import describe_allowed_values, get_document, na
 from observatorio.panel.panel_state import STATIONS
 
 NAMES = {"es": "Español", "en": "English"}  # each language's name in that language
+STATIC_FOLDER = Path(__file__).with_name("static")
+
+
+def serve_static_files(app: Flask) -> None:
+    """Serve the panel's files below `/static/`. As with templates, a file of the application itself comes first."""
+
+    def send_static_file(filename: str) -> Response:
+        try:
+            return app.send_static_file(filename)
+        except NotFound:
+            return send_from_directory(STATIC_FOLDER, filename, max_age=app.get_send_file_max_age(filename))
+
+    app.view_functions["static"] = send_static_file
 
 
 def render_panel() -> str:

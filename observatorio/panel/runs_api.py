@@ -9,8 +9,7 @@ from werkzeug.exceptions import BadRequest, Conflict, NotFound, RequestEntityToo
 from comun import run_names
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.middleware import HEADERS, check_may_start_runs
-from monitor.web import allow_parameters
+from comun.middleware import HEADERS, allow_parameters, check_may_start_runs
 from observatorio.panel import query, responses
 from observatorio.panel.responses import MAX_REQUESTS, MAX_THREADS
 from observatorio.panel.run_process import BUSY, Order, RunProcess, RunRefused

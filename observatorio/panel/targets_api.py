@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from flask import Blueprint, Response, jsonify, request
 
-from monitor.web import allow_parameters
+from comun.middleware import allow_parameters
 from observatorio.panel import history, query, responses, target_rows
 from observatorio.panel.panel_state import describe_check, format_log_lines
 from observatorio.panel.snapshot import RECENT_ITEMS

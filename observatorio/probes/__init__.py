@@ -1,4 +1,7 @@
-"""The registry of probes. A kind is one module with a `build_probe` function, and one row in PROBE_MODULES."""
+"""Probes of real targets, and their registry.
+
+A kind is one module with a `build_probe` function, and one row in PROBE_MODULES.
+"""
 
 from importlib import import_module
 
@@ -12,19 +15,15 @@ from observatorio.probes.base import BlockingProbe, Probe
 from observatorio.probes.function import FunctionProbe, import_function
 from observatorio.probes.redis import RedisProbe
 from observatorio.probes.tcp import TcpProbe
-from receptor_de_callcenter.simulated_probe import MALFORMED, SimulatedProbe, simulated_cause
 
 __all__ = [
-    "MALFORMED",
     "BlockingProbe",
     "FunctionProbe",
     "Probe",
     "RedisProbe",
-    "SimulatedProbe",
     "TcpProbe",
     "build_probe",
     "import_function",
-    "simulated_cause",
 ]
 
 

@@ -11,9 +11,8 @@ from werkzeug.routing import PathConverter
 
 from comun.config.targets import Heartbeat, Target, Targets, compose_name
 from comun.i18n.language import _
-from comun.middleware import HEARTBEATS, parse_report, split_heartbeat_path, split_query_token
+from comun.middleware import HEARTBEATS, allow_parameters, parse_report, split_heartbeat_path, split_query_token
 from comun.text import clean
-from monitor.web import allow_parameters
 
 _ENDS_IN_DATE = re.compile(
     r"""( (?<!\d) (19|20)\d\d / (0?[1-9]|1[0-2]) / (0?[1-9]|[12]\d|3[01])  # 2026/12/28

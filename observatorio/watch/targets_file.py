@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
-from comun.config.targets import NO_TARGETS, Target, Targets, compose_name
+from comun.config.targets import NO_TARGETS, Target, Targets, compose_name, record_loaded
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.files import read_signature
 from comun.i18n.language import _
@@ -34,8 +34,6 @@ T = TypeVar("T")
 ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
 SHORT_READ = 0.25  # seconds for which a process waits for an edit to be parsed, before it goes on without it
 _NAME_LINE = re.compile(r"""^[ \t]*name[ \t]*=[ \t]*["']([^"'\s]+)""", re.MULTILINE)
-
-_loaded: list[Targets] = []  # by the launcher of this process
 
 
 class _FollowedFile(Generic[T]):
@@ -135,13 +133,9 @@ def load_or_exit(settings: Settings) -> Targets:
     settings = _join_running_suite(settings)
     with exit_if_misconfigured():
         accepted = _find_accepted(settings)
-        _loaded.append(FollowedTargets(accepted, settings) if accepted else load(settings))
-    return _loaded[-1]
-
-
-def get_loaded_version() -> str | None:
-    """Return the version of this process's targets: empty without a file, and None if its role needs no targets."""
-    return _loaded[-1].current().version if _loaded else None
+        targets = FollowedTargets(accepted, settings) if accepted else load(settings)
+    record_loaded(targets)
+    return targets
 
 
 def read_names(settings: Settings) -> dict[str, str]:

@@ -203,6 +203,7 @@ def copy_project(folder: Path) -> Path:
         "experimento",
         "log_manager",
         "monitor",
+        "observatorio",
         "plataforma_de_mensajes",
         "receptor_de_callcenter",
     ):

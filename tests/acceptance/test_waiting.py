@@ -12,7 +12,7 @@ import pytest
 import requests
 
 from comun.descriptors import raise_socket_limit
-from monitor.web import MAX_WAITERS
+from comun.middleware import MAX_WAITERS
 from tests.acceptance.conftest import Suite
 from tests.support.idle_connections import idle_connections
 from tests.support.waiting import missing, wait_until

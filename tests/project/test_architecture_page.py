@@ -9,7 +9,15 @@ from comun.config.settings import ROOT
 
 PAGE = (ROOT / "docs" / "delivery.md").read_text()
 KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()
-CODE = ("comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "experimento")
+CODE = (
+    "comun",
+    "observatorio",
+    "monitor",
+    "plataforma_de_mensajes",
+    "receptor_de_callcenter",
+    "log_manager",
+    "experimento",
+)
 KEY = re.compile(r"suite:|_kombu\.")
 
 

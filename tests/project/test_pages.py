@@ -17,6 +17,7 @@ PAGES = [
 ]
 PAGES += [ROOT / "CONTRIBUTING.md", ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
 CODE = (
+    "observatorio",
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),
     *("experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
 )

@@ -18,6 +18,7 @@ ROOT = Path(__file__).parents[2]
 CODE = (
     "celery_accounting",
     "comun",
+    "observatorio",
     "monitor",
     "plataforma_de_mensajes",
     "receptor_de_callcenter",

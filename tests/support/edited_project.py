@@ -19,7 +19,7 @@ from tests.support.waiting import free_port, running_for, wait_until
 
 PACKAGES = (
     *("celery_accounting", "comun", "experimento", "log_manager", "monitor"),
-    *("plataforma_de_mensajes", "receptor_de_callcenter"),
+    *("observatorio", "plataforma_de_mensajes", "receptor_de_callcenter"),
 )
 SETTINGS = ("BROKER_", "STORE_", "VAR_DIR", "LOGS_DIR", "LOG_FORMAT", "RUNS_DIR", "MONITOR_", "RECEPTOR_")
 

@@ -25,7 +25,7 @@ from observatorio.panel.panel_state import STATIONS
 from observatorio.panel.run_process import BUSY
 from observatorio.watch.targets.events import describe_event, make_event
 
-MONITOR = Path(__file__).resolve().parents[2] / "monitor"
+PANEL = Path(__file__).resolve().parents[2] / "observatorio" / "panel"
 MEDIANS = (0.8, 1.2, 1.4, 1.3, 1.9, 2.3)  # of the stations, in ms
 HTTP_500 = Cause(Code.STATUS, "HTTP 500")
 
@@ -307,7 +307,7 @@ class PanelStub:
         self.change(receptor=receptor)
 
     def make_app(self) -> Flask:
-        app = Flask("panel_stub", template_folder=str(MONITOR / "templates"), static_folder=str(MONITOR / "static"))
+        app = Flask("panel_stub", template_folder=str(PANEL / "templates"), static_folder=str(PANEL / "static"))
         app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=lambda _: None, beat=lambda _: None)  # type: ignore[method-assign, assignment]
         app.get("/")(pages.render_panel)
         app.get("/api/state")(self._state)

@@ -22,7 +22,7 @@ from comun.messages import (
     make_requested,
     stamp,
 )
-from monitor.results import decode_result, encode_result
+from comun.store.result_codec import decode_result, encode_result
 
 NOW = 1_790_000_000_000_999
 ID = new_id(NOW, 2**62 - 1)

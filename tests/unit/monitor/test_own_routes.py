@@ -6,6 +6,7 @@ from unittest.mock import Mock
 
 import flask
 import pytest
+from flask import render_template
 
 from comun.middleware import HEADERS, OWN_PATHS
 from monitor import web
@@ -34,12 +35,36 @@ def test_every_route_of_the_monitor_counts_as_its_own():
 
 
 def test_every_static_file_that_the_pages_load_counts_as_the_monitors_own():
-    client, folder = whole_app().test_client(), Path(web.__file__).parent
+    client = whole_app().test_client()
     paths = {path for page in ("/", "/docs") for path in re.findall(r'"(/static/[^"]+)"', client.get(page).text)}
-    modules = re.findall(r"from '\./(\w+\.js)'", (folder / "static" / "panel.js").read_text())
+    modules = re.findall(r"from '\./(\w+\.js)'", client.get("/static/panel.js").text)
     assert paths
     assert modules
     assert all(is_restricted(client.get(path)) for path in [*paths, *(f"/static/{name}" for name in modules)])
+
+
+def test_a_users_static_files_and_templates_are_served_beside_the_panels(tmp_path):
+    for name, text in {
+        "static/mine.css": "a {}",
+        "static/favicon.svg": "<svg/>",
+        "templates/mine.html": "{{ 6 * 7 }}",
+    }.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    app = whole_app()
+    assert Path(app.root_path) == Path(web.__file__).parent
+    app.root_path = str(tmp_path)
+    app.get("/mine")(lambda: render_template("mine.html"))
+    client = app.test_client()
+    assert [client.get(path).text for path in ("/static/mine.css", "/static/favicon.svg", "/mine")] == [
+        "a {}",
+        "<svg/>",
+        "42",
+    ]
+    statuses = [
+        client.get(path).status_code for path in ("/", "/static/panel.css", "/static/none", "/static/../api.py")
+    ]
+    assert statuses == [200, 200, 404, 404]
 
 
 @pytest.mark.parametrize("path", ["/", "/docs", "/status", "/health/live", "/openapi.json", "/missing", "/?x=1"])

@@ -13,9 +13,10 @@ from comun.errors import AcceptanceUncertain, ConfigurationError, Overloaded, St
 from comun.ids import new_id
 from comun.ledger_format import format_events
 from comun.messages import PATH_HOPS, Check, Hop, Status
+from comun.middleware import MAX_WAITERS
 from monitor.intake import Intake
 from monitor.results import Results
-from monitor.web import MAX_WAITERS, create_app
+from monitor.web import create_app
 
 NOW = 1_790_000_000_000_000  # 2026-09-21 14:13:20 UTC
 ID = new_id(NOW, 1)

@@ -230,7 +230,15 @@ for application in {applications}:
     os.wait()
 """
 SUITE = plan_processes(Settings(), Probes("redis://127.0.0.1:1/0", ""), sockets=10_000, broker=None)
-OWN = {"plataforma_de_mensajes", "receptor_de_callcenter", "log_manager", "monitor", "comun", "experimento"}
+OWN = {
+    "plataforma_de_mensajes",
+    "receptor_de_callcenter",
+    "log_manager",
+    "monitor",
+    "observatorio",
+    "comun",
+    "experimento",
+}
 
 
 def test_a_new_process_has_every_package_from_the_nursery(tmp_path: Path) -> None:

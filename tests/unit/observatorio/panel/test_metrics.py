@@ -22,7 +22,7 @@ from observatorio.watch.incidents import Incident
 from observatorio.watch.targets.alerts import Receptor
 from observatorio.watch.targets.roster import build_roster
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 DEPLOY = ROOT / "deploy"
 
 

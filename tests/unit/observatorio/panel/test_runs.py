@@ -77,7 +77,7 @@ def make_fault_folder(runs: Path, name: str, document: Any = FAULTS) -> Path:
 
 
 def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
-    folder = Path(__file__).parents[2] / "fixtures" / "a53dd44" / "runs"
+    folder = Path(__file__).parents[3] / "fixtures" / "a53dd44" / "runs"
     for run in Runs(folder).latest(with_faults=True):
         stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
         assert stored

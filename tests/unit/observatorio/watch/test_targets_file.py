@@ -13,7 +13,7 @@ from comun.ids import target_key
 from experimento.supervision.target_checks import load_checked
 from observatorio.watch import targets_file
 
-ROOT = Path(__file__).parents[3]
+ROOT = Path(__file__).parents[4]
 SECRET = "s3cr3t/and+more#0123"  # noqa: S105 the test's own
 WEB = '[[target]]\nname = "a"\nurl = "http://127.0.0.1:1/health"\n'
 BEAT = '[[target]]\nname = "a"\nheartbeat = "1min"\n'

@@ -1,0 +1,41 @@
+"""The text in which the store keeps an ended check, for the results and for the lists of recent checks."""
+
+import orjson
+
+from comun import causes
+from comun.ids import requested_at
+from comun.messages import PATH_HOPS, Check, Reading, Status, add_reading, make_failed
+from comun.store import entries
+
+
+def encode_result(check: Check) -> str:
+    """Encode a result: the status and the hop times after the first, `|` and any reading, `;` and any cause."""
+    json_array = orjson.dumps((check.status, *check.trail[1:]))
+    numbers = json_array[1:-1].decode()  # without the brackets
+    if type(check) is Check:  # only its subclass can have a reading or a cause
+        return numbers
+    if reading := check.reading:
+        numbers = f"{numbers}|{','.join(map(str, reading.encode()))}"
+    cause = check.cause
+    if cause is None or cause == causes.UNRECORDED:
+        return numbers
+    return f"{numbers};{cause.packed}"
+
+
+def decode_result(check_id: str, packed: str) -> Check:
+    """Decode and validate the output of `encode_result`. Raises ValueError or OverflowError."""
+    numbers, _mark, cause = packed.partition(";")
+    numbers, _mark, reading = numbers.partition("|")
+    status, *times = map(int, numbers.split(","))
+    check = Check(check_id, Status(status), (requested_at(check_id), *times))
+    for microseconds in check.trail:
+        entries.parse_time(microseconds / 1_000_000)
+    expected_hops = 2 if check.status is Status.UNANSWERED else len(PATH_HOPS)
+    if check.status is Status.IN_FLIGHT or len(check.trail) != expected_hops:
+        raise ValueError("not an end")
+    if cause and check.status is Status.UNAVAILABLE:
+        check = make_failed(check_id, check.trail, causes.unpack(cause))
+    if reading:
+        values = [int(value) for value in reading.split(",")]
+        check = add_reading(check, Reading.decode(values))
+    return check
