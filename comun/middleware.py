@@ -33,7 +33,7 @@ Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 _ACCEPTED_JSON = json.dumps(ACCEPTED, ensure_ascii=False)
 CHECKS = "/status"  # always answered in Spanish
-HEARTBEATS = "/heartbeat/"  # + a target's name
+JOB_CALLS = "/heartbeat/"  # + a target's name
 _SHORTEST_TOKEN = 16  # characters
 # What a job can report in words. PowerShell's `$?` is True or False.
 _JOB_REPORTS = {"start": "start", "fail": "fail", "log": "log", "true": "0", "false": "fail"}
@@ -282,10 +282,10 @@ def make_guard(
     `allow_public` is set. The client address is checked on every request because the application cannot know which
     address `flask run --host` listens on. `hosts` are the accepted host names besides localhost.
 
-    `heartbeat_tokens` maps the names of heartbeat targets to their own tokens, which may be empty. Such a token
+    `heartbeat_tokens` maps the names of jobs to their own tokens, which may be empty. Such a token
     replaces the monitor's on that target's route, and opens no other.
 
-    `sites` are the hosts, besides a request's own, whose pages may ask for checks and report heartbeats. They
+    `sites` are the hosts, besides a request's own, whose pages may ask for checks and call for a job. They
     default to `hosts`.
     """
     given_names = {host.lower() for host in hosts}
@@ -309,7 +309,7 @@ def make_guard(
         if route.startswith("heartbeat/") and heartbeat_tokens is not None:
             # WSGI gives the path's UTF-8 bytes as Latin-1 text.
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
-            path_token, name, _report = split_heartbeat_path(path, heartbeat_tokens)
+            path_token, name, _report = split_job_path(path, heartbeat_tokens)
             if target_token := heartbeat_tokens.get(name):
                 return _check_target_token(target_token, environ, path_token)
         if cross_site_refusal and _names_foreign_page(environ, own_sites):
@@ -338,10 +338,10 @@ def _get_cross_site_refusal(route: str, method: str) -> str:
     return ""
 
 
-def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, str]:
-    """Split a heartbeat path, `[TOKEN/]NAME[/REPORT]`, into token, name and report. A missing part is "".
+def split_job_path(path: str, names: Container[str]) -> tuple[str, str, str]:
+    """Split the path of a job's call, `[TOKEN/]NAME[/REPORT]`, into token, name and report. A missing part is "".
 
-    `names` lists the heartbeat targets. The guard and the view must pass the same names, to agree on the target.
+    `names` lists the jobs. The guard and the view must pass the same names, to agree on the target.
     """
     segments = [segment.strip() for segment in path.split("/") if segment.strip()]
     if not segments:
@@ -352,7 +352,7 @@ def split_heartbeat_path(path: str, names: Container[str]) -> tuple[str, str, st
 
 
 def _starts_with_token(segments: list[str], names: Container[str]) -> bool:
-    """Return whether a heartbeat's path is `TOKEN/NAME…` rather than `NAME/REPORT`."""
+    """Return whether a job's path is `TOKEN/NAME…` rather than `NAME/REPORT`."""
     if len(segments) < 2:
         return False
     first, second = segments[:2]
@@ -362,7 +362,7 @@ def _starts_with_token(segments: list[str], names: Container[str]) -> bool:
 
 
 def parse_report(text: str) -> str | None:
-    """Return `start`, `fail`, `log` or an exit status for the last part of a heartbeat's path; None if it is none."""
+    """Return `start`, `fail`, `log` or an exit status for the last part of a job's path; None if it is none."""
     if re.fullmatch(r"[-+]?[0-9]{1,10}", text):  # a signal gives a negative status, and Windows has 32 bits
         return str(int(text))
     return _JOB_REPORTS.get(text.lower())

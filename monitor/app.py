@@ -35,7 +35,7 @@ from observatorio.panel.run_process import RunProcess
 from observatorio.panel.runs import Runs
 from observatorio.panel.runs_api import RunSources, make_runs_api
 from observatorio.panel.target_board import TargetBoard
-from observatorio.watch.job_calls import make_heartbeats, map_heartbeat_tokens
+from observatorio.watch.job_calls import make_job_routes, map_job_tokens
 
 __all__ = ["app", "application", "celery", "server"]
 
@@ -54,7 +54,7 @@ app = create_app(
     targets=targets,
     calls=calls,
 )
-app.register_blueprint(make_heartbeats(targets, calls.record, calls.has_started))
+app.register_blueprint(make_job_routes(targets, calls.record, calls.has_started))
 app.register_blueprint(
     make_api(
         Sources(
@@ -78,7 +78,7 @@ refusal = make_guard(
     token=settings.monitor_token,
     allow_public=settings.monitor_allow_public,
     hosts=(settings.monitor_host, *settings.monitor_hosts.split(",")),
-    heartbeat_tokens=map_heartbeat_tokens(targets),
+    heartbeat_tokens=map_job_tokens(targets),
     sites=settings.monitor_hosts.split(","),
 )
 code_watch = CodeWatch(bus.store, Role.API)

@@ -17,7 +17,7 @@ from observatorio.counters.time_buckets import Chunk
 from observatorio.panel import api, metrics
 from observatorio.panel.snapshot import Snapshot, make_empty_snapshot, read_snapshot
 from observatorio.watch import watcher
-from observatorio.watch.targets.alerts import Receptor
+from observatorio.watch.targets.state import TargetState
 
 
 class Figures(CounterStore):
@@ -71,7 +71,7 @@ def accepting(wsgi: Wsgi, intake: Intake) -> Wsgi:
     return wsgi
 
 
-def is_confirmed_down(receptor: Receptor, arrived: Sequence[Check], failures: int) -> bool:
+def is_confirmed_down(receptor: TargetState, arrived: Sequence[Check], failures: int) -> bool:
     """Return whether the down state is certain enough for an alert.
 
     A state set by the very first answer needs `failures` consecutive failures first. `arrived` may include in-flight

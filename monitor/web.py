@@ -63,7 +63,7 @@ def create_app(
 
     `given_up` returns the names of the processes that the supervisor has stopped restarting. `check_store` raises
     ConfigurationError if the store does not meet the suite's requirements; once it passes, it is not called again.
-    `calls` knows the heartbeat targets that have not called yet, but still have time.
+    `calls` knows the jobs that have not called yet, but still have time.
     """
     app = Flask(__name__)
     app.json.ensure_ascii = False  # type: ignore[attr-defined]

@@ -61,7 +61,7 @@ class NamedTargets:
     def split(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
         """Return the answers that need no probe, and the other checks with their queues.
 
-        Blocks while the store, which has the heartbeats, is down.
+        Blocks while the store, which has the jobs' calls, is down.
         """
         with self._lock:  # a pool of threads runs several tasks at once
             current = self._source.current()
@@ -99,7 +99,7 @@ class NamedTargets:
     def _route(self, checks: Sequence[Check]) -> tuple[list[Check], list[tuple[Check, ProbeQueue]]]:
         answers = []
         probes = []
-        heartbeats = []
+        jobs = []
         for check in checks:
             target = self._targets.with_key(key := get_key(check.id))
             if target is None:
@@ -112,11 +112,11 @@ class NamedTargets:
                 status = simulate_response(target.probe, check.id, time.time(), self._since).status
                 answers.append(self._log_and_answer(check, simulated_cause(status)))
             else:
-                heartbeats.append((check, target))
-        if heartbeats:
-            causes = retry_with_backoff(lambda: self._calls.causes([target for _check, target in heartbeats]))
+                jobs.append((check, target))
+        if jobs:
+            causes = retry_with_backoff(lambda: self._calls.causes([target for _check, target in jobs]))
             answers += [
-                self._log_and_answer(check, cause) for (check, _target), cause in zip(heartbeats, causes, strict=True)
+                self._log_and_answer(check, cause) for (check, _target), cause in zip(jobs, causes, strict=True)
             ]
         return answers, probes
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from comun.brokers.address import BrokerAddress
 from comun.causes import Cause, Code, Obstacle
 from comun.config.receptor_model import Component, Model
-from comun.config.targets import CeleryQueue, Heartbeat, Target
+from comun.config.targets import CeleryQueue, Job, Target
 from comun.errors import ConfigurationError
 from comun.installation import WORK_DIR
 from comun.messages import Reading
@@ -26,7 +26,7 @@ _BROKERS_AT_ONCE = 16
 
 
 def check_once(targets: Sequence[Target], folder: Path) -> dict[str, CheckOutcome]:
-    """Check the targets concurrently, and return the outcomes by name. A heartbeat has none.
+    """Check the targets concurrently, and return the outcomes by name. A job has none.
 
     `folder` keeps how long each queue has been waiting. Raises ConfigurationError for a broker's invalid address.
     """
@@ -35,7 +35,7 @@ def check_once(targets: Sequence[Target], folder: Path) -> dict[str, CheckOutcom
     for target in targets:
         if isinstance(queue := target.probe, CeleryQueue):
             brokers[repr((queue.target, queue.options, queue.tls))].append((target, queue))
-        elif not isinstance(target.probe, Heartbeat):
+        elif not isinstance(target.probe, Job):
             pending[target.name] = _start_probe(target, target.probe)
     outcomes: dict[str, CheckOutcome] = {}
     with ThreadPoolExecutor(_BROKERS_AT_ONCE) as pool:

@@ -30,8 +30,11 @@ class Conditions:
 
 
 @dataclass(frozen=True, slots=True)
-class Heartbeat:
-    """The schedule of a target that calls the monitor. It is unavailable `grace` seconds after a call is due."""
+class Job:
+    """A target that calls the monitor on a schedule. It is unavailable `grace` seconds after a call is due.
+
+    Users know its calls as heartbeats. In the code, that word is for the pulse of the suite's own processes.
+    """
 
     period: float  # seconds from a call to the next; with `cron`, the shortest
     grace: float
@@ -56,10 +59,10 @@ class CeleryQueue(Component):
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """One `[[target]]`. `probe` is a simulated model, a component to call, or a heartbeat to wait for."""
+    """One `[[target]]`. `probe` is a simulated model, a component to call, or a job to wait for."""
 
     name: str
-    probe: Model | Component | Heartbeat = field(repr=False)  # a URL may hold a password
+    probe: Model | Component | Job = field(repr=False)  # a URL may hold a password
     interval: float = 10.0  # seconds between scheduled checks
     timeout: float = 2.0  # seconds
     headers: tuple[tuple[str, str], ...] = field(default=(), repr=False)
@@ -79,12 +82,12 @@ class Target:
     @property
     def kind(self) -> str:
         """`heartbeat`, the URL's scheme, or the name of a simulated model."""
-        return HEARTBEAT if isinstance(self.probe, Heartbeat) else self.probe.kind
+        return HEARTBEAT if isinstance(self.probe, Job) else self.probe.kind
 
     @property
     def shown(self) -> str:
         """The address for display, without credentials, query string or the values of variables."""
-        return f"/heartbeat/{self.name}" if isinstance(self.probe, Heartbeat) else self.redact(self.probe.shown)
+        return f"/heartbeat/{self.name}" if isinstance(self.probe, Job) else self.redact(self.probe.shown)
 
     def redact(self, text: str) -> str:
         """Return `text` with this target's secrets masked."""

@@ -1,4 +1,4 @@
-"""The calls of heartbeat targets. All times come from the store's clock, so the hosts' clocks need not agree."""
+"""The calls of jobs. All times come from the store's clock, so the hosts' clocks need not agree."""
 
 import hashlib
 import math
@@ -12,7 +12,7 @@ from comun import store
 from comun.causes import Cause, Code
 from comun.config.durations import spoken
 from comun.config.schedules import Cron
-from comun.config.targets import Heartbeat, Target
+from comun.config.targets import Job, Target
 from comun.errors import StoreUnavailable
 from comun.store import TARGET_CALLS, Command, entries, listening
 from comun.store.listening import Listening
@@ -62,7 +62,7 @@ end
 
 
 class CallRecord(NamedTuple):
-    """The stored times of a heartbeat target, in epoch seconds; 0 means never."""
+    """The stored times of a job, in epoch seconds; 0 means never."""
 
     called: float = 0.0  # its last call that ended a run
     since: float = 0.0  # the start of its first allowance
@@ -83,7 +83,7 @@ class CallRecord(NamedTuple):
         """Whether the last run failed, or an earlier one that no check has carried yet."""
         return bool(self.failed) and (self.failed == self.called or self.failed != self.answered)
 
-    def lateness(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> float:
+    def lateness(self, heartbeat: Job, now: float, heard: Listening = UNRECORDED) -> float:
         """Return the seconds by which the next call is overdue; negative while there is still time.
 
         Only the time in which the monitor is known to have listened counts.
@@ -92,23 +92,23 @@ class CallRecord(NamedTuple):
         deadline = self._find_deadline(heartbeat, max(self.called, self.since) or now, gaps)
         return min(now, heard.until) - min(deadline, self._find_oldest_run(heartbeat, now, heard) + heartbeat.grace)
 
-    def has_hung_run(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> bool:
+    def has_hung_run(self, job: Job, now: float, heard: Listening = UNRECORDED) -> bool:
         """Return whether a run has started and not ended within the grace."""
-        return min(now, heard.until) > self._find_oldest_run(heartbeat, now, heard) + heartbeat.grace
+        return min(now, heard.until) > self._find_oldest_run(job, now, heard) + job.grace
 
-    def checked(self, heartbeat: Heartbeat, now: float, heard: Listening, failures: int) -> "CallRecord":
+    def checked(self, job: Job, now: float, heard: Listening, failures: int) -> "CallRecord":
         """Return the record after a check. `failures` is the number of failed checks that opens an incident.
 
         A killed run never ends. It is therefore given up once a run that began after its deadline has succeeded, but
         not before it has opened an incident.
         """
         record = self._replace(answered=self.failed)
-        if self.hung_checks >= failures or not self.has_hung_run(heartbeat, now, heard):
-            superseded = (start for start in self.runs or () if start + heartbeat.grace < self.renewed)
+        if self.hung_checks >= failures or not self.has_hung_run(job, now, heard):
+            superseded = (start for start in self.runs or () if start + job.grace < self.renewed)
             record = record._replace(dismissed=max([self.dismissed, *superseded]))
-        return record._replace(hung_checks=self.hung_checks + 1 if record.has_hung_run(heartbeat, now, heard) else 0.0)
+        return record._replace(hung_checks=self.hung_checks + 1 if record.has_hung_run(job, now, heard) else 0.0)
 
-    def is_pending(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> bool:
+    def is_pending(self, heartbeat: Job, now: float, heard: Listening = UNRECORDED) -> bool:
         """Return whether the target is neither up nor down: it has not called yet, or its call may have been lost."""
         if self.has_failed or self.lateness(heartbeat, now, heard) > 0:
             return False
@@ -116,7 +116,7 @@ class CallRecord(NamedTuple):
         latest = self._replace(dismissed=max(self.dismissed, self.called))
         return not self.called or self.called < self.since or latest.lateness(heartbeat, now) > 0
 
-    def cause(self, heartbeat: Heartbeat, now: float, heard: Listening = UNRECORDED) -> Cause | None:
+    def cause(self, heartbeat: Job, now: float, heard: Listening = UNRECORDED) -> Cause | None:
         """Return the cause if the target is unavailable at `now`."""
         if self.has_failed:
             return Cause(Code.REPORTED, f"exit {self.exit:.0f}" if self.exit else f"/{FAIL}")
@@ -130,7 +130,7 @@ class CallRecord(NamedTuple):
         allowed = self._find_due(heartbeat, self.called) + heartbeat.grace - self.called
         return Cause(Code.HEARTBEAT, _compare_seconds(now - self.called, allowed))
 
-    def visited(self, heartbeat: Heartbeat, now: float, *, was_stopped: bool) -> "CallRecord":
+    def visited(self, heartbeat: Job, now: float, *, was_stopped: bool) -> "CallRecord":
         """Return the record after a visit of the scheduler. A new target gets a whole period for its first call.
 
         `was_stopped` stands in for a missing record of listening: a call that fell due meanwhile gets a new period.
@@ -144,28 +144,28 @@ class CallRecord(NamedTuple):
         belated = self.called if self._is_belated(heartbeat) else self.belated
         return self._replace(since=now if is_new or is_excused else self.since, seen=now, belated=belated)
 
-    def _find_due(self, heartbeat: Heartbeat, base: float) -> float:
+    def _find_due(self, job: Job, base: float) -> float:
         """Return when the next call falls due after `base`, which is the last call or the start of an allowance."""
-        cron = heartbeat.cron
+        cron = job.cron
         if cron is None:
-            return base + heartbeat.period
+            return base + job.period
         if base != self.called:
-            return cron.find_next(base + min(CLOCK_SKEW, heartbeat.period / 30))
-        return cron.find_next(self._find_early_run(heartbeat) or base)
+            return cron.find_next(base + min(CLOCK_SKEW, job.period / 30))
+        return cron.find_next(self._find_early_run(job) or base)
 
-    def _find_early_run(self, heartbeat: Heartbeat) -> float | None:
+    def _find_early_run(self, job: Job) -> float | None:
         """Return the scheduled time that the last call counts for, if the call came before it."""
-        if heartbeat.cron is None or self._is_belated(heartbeat):
+        if job.cron is None or self._is_belated(job):
             return None
-        return _find_imminent_run(heartbeat.cron, self.called)
+        return _find_imminent_run(job.cron, self.called)
 
-    def _is_belated(self, heartbeat: Heartbeat) -> bool:
+    def _is_belated(self, job: Job) -> bool:
         """Return whether the last call looks early for a run, but belongs to the one before.
 
         An hourly job has an hour of grace and calls at 10:59:30. If the run of 10:00 has not called yet, this is its
         call, and the run of 11:00 still owes one.
         """
-        cron = heartbeat.cron
+        cron = job.cron
         if cron is None or (next_run := _find_imminent_run(cron, self.called)) is None:
             return False
         has_start = self.previous < self.started < self.called
@@ -174,67 +174,65 @@ class CallRecord(NamedTuple):
         last_run = cron.find_previous(next_run)
         was_early = self.previous != self.belated and _find_imminent_run(cron, self.previous) == last_run
         is_owed = 0 < max(self.previous, self.since) < last_run and not was_early
-        return is_owed and not has_start and self.called <= last_run + heartbeat.grace
+        return is_owed and not has_start and self.called <= last_run + job.grace
 
-    def _measure_lead(self, heartbeat: Heartbeat) -> float:
+    def _measure_lead(self, job: Job) -> float:
         """Return the seconds by which a cron job's next call may be early, judging by its last."""
-        run = self._find_early_run(heartbeat)
-        return run - self.called + min(CLOCK_SKEW, heartbeat.period / 30) if run else 0.0
+        run = self._find_early_run(job)
+        return run - self.called + min(CLOCK_SKEW, job.period / 30) if run else 0.0
 
-    def _find_oldest_run(self, heartbeat: Heartbeat, now: float, heard: Listening) -> float:
+    def _find_oldest_run(self, job: Job, now: float, heard: Listening) -> float:
         """Return the start of the oldest unfinished run whose end the monitor cannot have missed, or infinity."""
         last_run = (self.started,) if self.started > self.called else ()
         for run in sorted(last_run if self.runs is None else self.runs):
-            is_interrupted = any(start < run + heartbeat.grace and run < min(end, now) for start, end in heard.gaps)
+            is_interrupted = any(start < run + job.grace and run < min(end, now) for start, end in heard.gaps)
             if run > self.dismissed and not is_interrupted:
                 return run
         return math.inf
 
-    def _find_deadline(self, heartbeat: Heartbeat, base: float, gaps: Sequence[tuple[float, float]]) -> float:
+    def _find_deadline(self, job: Job, base: float, gaps: Sequence[tuple[float, float]]) -> float:
         """Return the time by which the call after `base` must arrive, given the monitor's interruptions.
 
         An interruption that covers an expected call may have swallowed it, so the job is judged by its next one. Any
         other only stops the clock. Once an expected call has failed to come while the monitor listened, no later
         interruption excuses it.
         """
-        deadline = self._find_due(heartbeat, base) + heartbeat.grace
+        deadline = self._find_due(job, base) + job.grace
         excused_until = base
         for start, end in gaps:
             if end <= base or start > deadline:
                 continue
-            expected = list(self._list_expected_calls(heartbeat, base, excused_until))
+            expected = list(self._list_expected_calls(job, base, excused_until))
             deadline += max(0.0, end - max(start, min(earliest for earliest, _latest, _period in expected)))
             for earliest, latest, period in expected:
                 if start <= latest and earliest <= end:
-                    cron = heartbeat.cron
-                    due = cron.find_next(end + self._measure_lead(heartbeat)) if cron else end + period
-                    deadline = max(deadline, due + heartbeat.grace)
+                    cron = job.cron
+                    due = cron.find_next(end + self._measure_lead(job)) if cron else end + period
+                    deadline = max(deadline, due + job.grace)
                     excused_until = end
         return deadline
 
-    def _list_expected_calls(
-        self, heartbeat: Heartbeat, base: float, after: float
-    ) -> Iterator[tuple[float, float, float]]:
+    def _list_expected_calls(self, job: Job, base: float, after: float) -> Iterator[tuple[float, float, float]]:
         """Yield the earliest and latest time of the first call expected after `after`, and the period behind it.
 
         A job may keep its declared period, or the one between its last two calls. A cron job calls when its run ends,
         and the run is expected to last as long as the previous one.
         """
-        if cron := heartbeat.cron:
-            lead = self._measure_lead(heartbeat)
-            due = self._find_due(heartbeat, base) if after == base else cron.find_next(after + lead)
+        if cron := job.cron:
+            lead = self._measure_lead(job)
+            due = self._find_due(job, base) if after == base else cron.find_next(after + lead)
             last_duration = self.called - cron.find_previous(self.called) if self.called else math.inf
-            duration = 0.0 if lead else min(heartbeat.grace, last_duration)
-            yield due - lead, due + duration + max(JITTER, heartbeat.period / 50), heartbeat.period
+            duration = 0.0 if lead else min(job.grace, last_duration)
+            yield due - lead, due + duration + max(JITTER, job.period / 50), job.period
             return
-        for period in (heartbeat.period, self.called - self.previous):
-            if 0 < period <= heartbeat.period + heartbeat.grace:
+        for period in (job.period, self.called - self.previous):
+            if 0 < period <= job.period + job.grace:
                 due = base + period * (math.floor((after - base) / period) + 1)
-                yield due - min(heartbeat.grace, period / 10), due + max(JITTER, period / 50), period
+                yield due - min(job.grace, period / 10), due + max(JITTER, period / 50), period
 
 
 class TargetCalls:
-    """Stores each heartbeat target's `CallRecord` in one hash. Every method raises StoreUnavailable."""
+    """Stores each job's `CallRecord` in one hash. Every method raises StoreUnavailable."""
 
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
@@ -260,22 +258,22 @@ class TargetCalls:
         return f"{_hash_run_id(run_id)}=" in runs
 
     def causes(self, targets: Sequence[Target]) -> list[Cause | None]:
-        """Return the cause of each heartbeat target that is unavailable now, and None for the others."""
+        """Return the cause of each job that is unavailable now, and None for the others."""
         now, heard, records = self._read(targets)
         causes = []
         fields = {}
         for target, stored in zip(targets, records, strict=True):
-            record = stored.checked(_get_heartbeat(target), now, heard, target.failures)
+            record = stored.checked(_get_job(target), now, heard, target.failures)
             for name in ("answered", "dismissed", "hung_checks"):
                 if getattr(record, name) != getattr(stored, name):
                     fields[f"{target.key}:{name}"] = getattr(record, name)
-            causes.append(record._replace(answered=stored.answered).cause(_get_heartbeat(target), now, heard))
+            causes.append(record._replace(answered=stored.answered).cause(_get_job(target), now, heard))
         self._write(fields)
         return causes
 
     def is_pending(self, target: Target) -> bool:
-        """Return whether this is a heartbeat target that a check could call neither available nor unavailable."""
-        if not isinstance(target.probe, Heartbeat):
+        """Return whether this is a job that a check could call neither available nor unavailable."""
+        if not isinstance(target.probe, Job):
             return False
         now, heard, (record,) = self._read([target])
         return record.is_pending(target.probe, now, heard)
@@ -287,8 +285,8 @@ class TargetCalls:
         return [
             target
             for target, record in zip(targets, records, strict=True)
-            if record.is_pending(_get_heartbeat(target), now, heard)
-            and (is_listening or record.lateness(_get_heartbeat(target), now) <= 0)
+            if record.is_pending(_get_job(target), now, heard)
+            and (is_listening or record.lateness(_get_job(target), now) <= 0)
         ]
 
     def visit(self, targets: Sequence[Target]) -> list[Target]:
@@ -297,14 +295,14 @@ class TargetCalls:
         ready = []
         fields = {}
         for target, stored in zip(targets, records, strict=True):
-            heartbeat = _get_heartbeat(target)
+            job = _get_job(target)
             was_stopped = target.key not in self._visited or now - stored.seen > target.interval + PAUSE
-            record = stored.visited(heartbeat, now, was_stopped=was_stopped and not heard.is_recorded)
+            record = stored.visited(job, now, was_stopped=was_stopped and not heard.is_recorded)
             fields[f"{target.key}:since"] = record.since
             fields[f"{target.key}:seen"] = record.seen
             if record.belated != stored.belated:
                 fields[f"{target.key}:belated"] = record.belated
-            if not record.is_pending(heartbeat, now, heard):
+            if not record.is_pending(job, now, heard):
                 ready.append(target)
         self._write(fields)
         self._visited.update(target.key for target in targets)
@@ -377,9 +375,9 @@ _PARSERS: dict[str, Callable[[str], object]] = {
 }
 
 
-def _get_heartbeat(target: Target) -> Heartbeat:
-    if not isinstance(target.probe, Heartbeat):
-        raise TypeError(f"{target.name} is not a heartbeat target")
+def _get_job(target: Target) -> Job:
+    if not isinstance(target.probe, Job):
+        raise TypeError(f"{target.name} is not a job")
     return target.probe
 
 

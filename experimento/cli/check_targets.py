@@ -32,7 +32,7 @@ def check_targets(file: Path, names: Sequence[str], *, is_liveness: bool = False
     targets, outcomes = _try_targets(file, names)
     for line in _describe_targets(targets, outcomes, make_painter()):
         echo(line)
-    if names:  # without names the question is also whether the file is valid, and a heartbeat can be that
+    if names:  # without names the question is also whether the file is valid, and a job can be that
         outcomes = _add_unchecked(targets, outcomes)
     if len(targets) > 1:
         echo(_summarise(outcomes))
@@ -69,7 +69,7 @@ def check_as_nagios_plugin(file: Path, names: Sequence[str]) -> int:
 
 
 def _add_unchecked(targets: Sequence[Target], outcomes: Mapping[str, CheckOutcome]) -> dict[str, CheckOutcome]:
-    """Return an outcome for every target. That of a heartbeat is unknown, because only the suite hears its calls."""
+    """Return an outcome for every target. That of a job is unknown, because only the suite hears its calls."""
     return {target.name: outcomes.get(target.name, CheckOutcome(is_up=None)) for target in targets}
 
 

@@ -182,7 +182,9 @@ def format_log_lines(checks: Sequence[Check]) -> list[str]:
     return format_events(sorted(events)[-RECENT_ITEMS:]).splitlines()
 
 
-def _describe_receptor(snapshot: Snapshot, settled: Sequence[Span], now: float, deadline: float) -> responses.Receptor:
+def _describe_receptor(
+    snapshot: Snapshot, settled: Sequence[Span], now: float, deadline: float
+) -> responses.ReceptorJson:
     """Return the receptor's current state. `settled` are the buckets of requests past their deadline.
 
     If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.

@@ -336,7 +336,7 @@ class Broker(TypedDict):
 
 
 @_described(N_("Lo que se sabe ahora; `answered` es la hora de la última respuesta, `model` lo que hay detrás."))
-class Receptor(TypedDict):
+class ReceptorJson(TypedDict):
     status: EndStatus | None
     since: float | None
     answered: float | None
@@ -440,7 +440,7 @@ class State(TargetSummary):
     version: Annotated[int, Keywords(const=1)]
     broker: Broker
     deadline: Annotated[float, Keywords(minimum=1)]
-    receptor: Receptor
+    receptor: ReceptorJson
     requirement: Requirement
     windows: list[PanelWindow]
     timeline: Timeline

@@ -33,7 +33,7 @@ def _generate_schemas() -> dict[str, Schema]:
 
 
 def _get_component_name(class_name: str) -> str:
-    return class_name.removesuffix("Json")  # `CauseJson` is named so only to tell it from `Cause`
+    return class_name.removesuffix("Json")  # the suffix only tells `CauseJson`, for example, from `Cause`
 
 
 def _finish_schema(schema: Schema) -> Schema:

@@ -28,9 +28,9 @@ from observatorio.counters.call_center import (
 )
 from observatorio.counters.time_buckets import Chunk, unpack_chunk
 from observatorio.watch.alerts.health import ChannelFailure, decode_failures
-from observatorio.watch.targets.alerts import Receptor
 from observatorio.watch.targets.events import Event
 from observatorio.watch.targets.journal import decode_events, decode_receptor
+from observatorio.watch.targets.state import TargetState
 
 RECENT_ITEMS = 20  # checks, log lines and events
 
@@ -48,7 +48,7 @@ class Snapshot(NamedTuple):
     totals: dict[str, int]
     events: list[Event]
     recent: list[Check]
-    receptor: Receptor
+    receptor: TargetState
     receptor_choice: Choice | None
     watched_since: int | None  # epoch second
     legs: list[int]  # the latency sketches of the four legs, over this minute and the previous one

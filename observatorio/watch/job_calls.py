@@ -1,4 +1,4 @@
-"""The routes that heartbeat targets call, in the forms of Healthchecks' ping API."""
+"""The routes that jobs call, in the forms of Healthchecks' ping API."""
 
 import re
 from collections.abc import Callable, Iterator, Mapping
@@ -9,9 +9,9 @@ from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import NotFound
 from werkzeug.routing import PathConverter
 
-from comun.config.targets import Heartbeat, Target, Targets, compose_name
+from comun.config.targets import Job, Target, Targets, compose_name
 from comun.i18n.language import _
-from comun.middleware import HEARTBEATS, allow_parameters, parse_report, split_heartbeat_path, split_query_token
+from comun.middleware import JOB_CALLS, allow_parameters, parse_report, split_job_path, split_query_token
 from comun.text import clean
 
 _ENDS_IN_DATE = re.compile(
@@ -30,7 +30,7 @@ class _RestConverter(PathConverter):
     part_isolating = False
 
 
-def make_heartbeats(
+def make_job_routes(
     targets: Targets,
     record: Callable[..., object],
     has_started: Callable[[Target, str], bool] = lambda _target, _run_id: False,
@@ -41,8 +41,8 @@ def make_heartbeats(
 
     def record_call(name: str, report: str = "") -> Response:
         allow_parameters("token", "rid", "create")  # Healthchecks' clients send the last two
-        _token, name, report = split_heartbeat_path(f"{name}/{report}", _Tokens(targets))
-        if (target := _find_heartbeat(targets, name)) is None:
+        _token, name, report = split_job_path(f"{name}/{report}", _Tokens(targets))
+        if (target := _find_job(targets, name)) is None:
             raise NotFound(_("No hay ningún destino de latido llamado «{name}».", name=clean(name, 64)))
         report = report or split_query_token(request.args.get("token", ""), _Tokens(targets)[name])[1]
         run_id = request.args.get("rid", "")
@@ -58,7 +58,7 @@ def make_heartbeats(
         return jsonify(status="ok", target=target.name)
 
     for rule in ("<heartbeat:name>", "<name>/<path:report>"):  # Flask adds HEAD
-        blueprint.add_url_rule(HEARTBEATS + rule, view_func=record_call, methods=["GET", "POST"])
+        blueprint.add_url_rule(JOB_CALLS + rule, view_func=record_call, methods=["GET", "POST"])
     return blueprint
 
 
@@ -83,11 +83,11 @@ def _find_appended_report(query: bytes, has_started: Callable[[str], bool]) -> t
     return shorter_id, suffix
 
 
-def _find_heartbeat(targets: Targets, name: str) -> Target | None:
-    """Return the heartbeat target with this name, or else the only one whose name differs from it in case."""
+def _find_job(targets: Targets, name: str) -> Target | None:
+    """Return the job with this name, or else the only one whose name differs from it in case."""
     name = compose_name(name)
     target = targets.named(name) or _index_by_folded_name(targets.current()).get(name.casefold())
-    return target if target and isinstance(target.probe, Heartbeat) else None
+    return target if target and isinstance(target.probe, Job) else None
 
 
 @lru_cache(maxsize=1)
@@ -104,8 +104,8 @@ class _Tokens(Mapping[str, str]):
         self._targets = targets
 
     def __getitem__(self, name: str) -> str:
-        target = _find_heartbeat(self._targets, name)
-        if target and isinstance(target.probe, Heartbeat):
+        target = _find_job(self._targets, name)
+        if target and isinstance(target.probe, Job):
             return target.probe.token
         raise KeyError(name)
 
@@ -116,6 +116,6 @@ class _Tokens(Mapping[str, str]):
         return sum(1 for _name in self)
 
 
-def map_heartbeat_tokens(targets: Targets) -> Mapping[str, str]:
-    """Return a view of the token of each heartbeat target, by name; empty if it has none. It follows edits."""
+def map_job_tokens(targets: Targets) -> Mapping[str, str]:
+    """Return a view of the token of each job, by name; empty if it has none. It follows edits."""
     return _Tokens(targets)

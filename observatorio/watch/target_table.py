@@ -19,7 +19,7 @@ from comun.config import addresses, parsers, receptor_model
 from comun.config.receptor_model import QUEUE, WEB, Component, Model
 from comun.config.schedules import Cron, Window, find_cron_doubt, parse_cron
 from comun.config.settings import get_user_environment
-from comun.config.targets import CeleryQueue, Conditions, Heartbeat, JsonValue, Target, Targets, compose_name
+from comun.config.targets import CeleryQueue, Conditions, Job, JsonValue, Target, Targets, compose_name
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.ids import target_key
@@ -63,9 +63,9 @@ _OF_HTTP = (
     *("status", "body_contains", "body_matches", "json", "read_whole"),
 )
 _OF_HTTPS = ("certificate_valid_for",)
-_OF_HEARTBEATS = ("heartbeat", "cron", "timezone", "grace", "token")
+_OF_JOBS = ("heartbeat", "cron", "timezone", "grace", "token")
 _OF_QUEUES = ("broker", "queue", "max_wait", "probe", "prefix", "transport_options", "ssl")
-KEYS = (*_COMMON, *_OF_QUEUES, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_HEARTBEATS)
+KEYS = (*_COMMON, *_OF_QUEUES, *_OF_PROBES, *_OF_HTTP, *_OF_HTTPS, *_OF_JOBS)
 # The names that other monitors give to these keys.
 _SYNONYMS = {
     **dict.fromkeys(("period", "kind", "type"), "heartbeat"),
@@ -152,7 +152,7 @@ class TargetTable(_CheckedTable):
             raise BadKeyError("timezone", _("solo puede ir junto con {other}", other="cron"))
         if self.heartbeat or self.cron:
             kind = "heartbeat"
-            allowed = _OF_HEARTBEATS
+            allowed = _OF_JOBS
         elif self.broker:
             kind = QUEUE
             allowed = (*_OF_QUEUES, "timeout")
@@ -200,7 +200,7 @@ class TargetTable(_CheckedTable):
         if self.url:
             target = self._build_probed(self.url, default_timeout)
         else:
-            target = self._build_queue() if self.broker else self._build_heartbeat()
+            target = self._build_queue() if self.broker else self._build_job()
         headers = target.headers
         if self.body and not _find_content_type(headers):
             headers = (*headers, ("Content-Type", _guess_content_type(self.body)))
@@ -217,12 +217,12 @@ class TargetTable(_CheckedTable):
             headers=headers,
         )
 
-    def _build_heartbeat(self) -> Target:
+    def _build_job(self) -> Target:
         cron = Cron(self.cron, self.timezone) if self.cron else None
         period = cron.measure_period() if cron else self.heartbeat or 0.0
-        heartbeat = Heartbeat(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token, cron)
+        job = Job(period, max(1.0, period / 10) if self.grace is None else self.grace, self.token, cron)
         # The grace period already absorbs a late call, so one failed check opens an incident.
-        return Target(self.name, heartbeat, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
+        return Target(self.name, job, interval=min(INTERVAL, max(1.0, period / 4)), failures=1, successes=1)
 
     def _build_queue(self) -> Target:
         options = (self.transport_options or {}) | ({"global_keyprefix": self.prefix} if self.prefix else {})

@@ -9,7 +9,7 @@ import redis
 
 from comun import store
 from comun.config.settings import Settings
-from comun.config.targets import NO_TARGETS, Heartbeat, Targets
+from comun.config.targets import NO_TARGETS, Job, Targets
 from comun.errors import StoreUnavailable
 from comun.messages import Role
 from comun.messaging.queues import Queues
@@ -43,7 +43,7 @@ class Watcher:
     ) -> None:
         self.lease = Lease(client, store.WATCHER)
         self._settings = settings
-        self._tracks_api = any(isinstance(target.probe, Heartbeat) for target in targets)
+        self._tracks_api = any(isinstance(target.probe, Job) for target in targets)
         self._client = client
         self._queues = queues
         self._counters = figures
@@ -110,7 +110,7 @@ class Watcher:
             self._outage_start = None
 
     def _track_api(self, now: float) -> None:
-        """Note whether the API, which receives the calls of heartbeat targets, has gone away without keeping a record.
+        """Note whether the API, which receives the calls of jobs, has gone away without keeping a record.
 
         Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
         """

@@ -22,9 +22,8 @@ from tests.support.packaging import UV, git_repository, locked_versions, run, us
 from tests.support.waiting import free_port, missing, running_for, wait_until
 from tests.support.watched import serving_world
 
-PACKAGES = (
-    "celery_accounting comun experimento log_manager monitor observatorio plataforma_de_mensajes receptor_de_callcenter"
-)
+ROLES = "log_manager monitor plataforma_de_mensajes receptor_de_callcenter"
+PACKAGES = f"celery_accounting comun experimento observatorio {ROLES}"
 NOBODY = 65_534
 
 

@@ -22,8 +22,6 @@ from observatorio.watch.incidents import Incident, measure_interval
 from observatorio.watch.targets.events import Event, make_event
 from observatorio.watch.targets.state import NO_PAUSE, Flip, Pause, TargetState, Thresholds, apply_check
 
-Receptor = TargetState  # the call center's state
-
 
 class Alert(TypedDict):
     """The JSON payload of a notification. Times are epoch seconds. Earlier releases queued only the first four keys."""
@@ -43,12 +41,12 @@ class Alert(TypedDict):
 
 
 def apply_answers(
-    receptor: Receptor,
+    receptor: TargetState,
     checks: Sequence[Check],
     thresholds: Thresholds,
     longest_gap: float = inf,
     pause: Pause = NO_PAUSE,
-) -> tuple[Receptor, list[Flip]]:
+) -> tuple[TargetState, list[Flip]]:
     """Apply answers in arrival order, skipping those already processed. Return the new state and any flips.
 
     New answers are found by their position after `receptor.last`. Comparing ids or times would let one answer dated in
@@ -66,8 +64,8 @@ def apply_answers(
 
 
 def apply_overdue_checks(
-    receptor: Receptor, ids: Iterable[str], until: float, thresholds: Thresholds, longest_gap: float = inf
-) -> tuple[Receptor, list[Flip]]:
+    receptor: TargetState, ids: Iterable[str], until: float, thresholds: Thresholds, longest_gap: float = inf
+) -> tuple[TargetState, list[Flip]]:
     """Count each in-flight check requested before `until` (epoch seconds) as a failure, once.
 
     Used while the receptor is silent and checks miss their deadline. If the clock was set back, the marker of counted
@@ -89,7 +87,7 @@ def is_silent(arrived: Sequence[Check], until: float) -> bool:
     return all(check.trail[-1] / 1e6 < until for check in arrived if check.status is not Status.UNANSWERED)
 
 
-def is_reminder_due(receptor: Receptor, now: float, interval: float) -> bool:
+def is_reminder_due(receptor: TargetState, now: float, interval: float) -> bool:
     """Return whether a "still down" alert is due. An `interval` (seconds) of 0 disables repeats."""
     return receptor.is_down and (not receptor.said or 0 < interval <= now - receptor.said)
 

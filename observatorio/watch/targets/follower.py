@@ -82,7 +82,7 @@ class TargetWatcher:
         """Poll once. `clock` returns epoch seconds. Raises StoreUnavailable.
 
         `had_time` is false just after a broker outage, when overdue checks are not the call center's fault.
-        `api_down_at` is the last time at which no API process could receive a heartbeat.
+        `api_down_at` is the last time at which no API process could receive a job's call.
         """
         self._adopt_edit(clock())
         self._note_poll(clock())

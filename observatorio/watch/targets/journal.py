@@ -12,9 +12,10 @@ from comun.messages import Status
 from comun.store import Command, entries
 from observatorio.counters.commands import push_items
 from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
-from observatorio.watch.targets.alerts import Alert, Receptor
+from observatorio.watch.targets.alerts import Alert
 from observatorio.watch.targets.codec import decode_state, encode_state
 from observatorio.watch.targets.events import ROLES, Event
+from observatorio.watch.targets.state import TargetState
 
 MAX_EVENTS = 1_000  # maximum events; older ones are dropped
 MAX_ALERTS = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
@@ -34,14 +35,14 @@ class Journal:
         """Read the last events, newest first. Raises StoreUnavailable."""
         return decode_events(entries.fetch_reply(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
 
-    def receptor(self) -> Receptor:
+    def receptor(self) -> TargetState:
         """Read the receptor's state. Raises StoreUnavailable."""
         return decode_receptor(entries.fetch_reply(self._client, "GET", store.RECEPTOR))
 
     def write(
         self,
         *,
-        receptor: Receptor | None = None,
+        receptor: TargetState | None = None,
         events: Sequence[Event] = (),
         alerts: Sequence[Alert] = (),
         channels: Iterable[str] = (),
@@ -135,9 +136,9 @@ def decode_events(found: Iterable[str] | None) -> list[Event]:
     return entries.decode_entries(store.EVENTS, found or (), _decode_event)
 
 
-def decode_receptor(text: str | None) -> Receptor:
+def decode_receptor(text: str | None) -> TargetState:
     """Decode the receptor's state. A missing or invalid value gives the initial state."""
-    return entries.decode_single(store.RECEPTOR, text, decode_state) or Receptor()
+    return entries.decode_single(store.RECEPTOR, text, decode_state) or TargetState()
 
 
 def _decode_event(text: str) -> Event:

@@ -7,7 +7,7 @@ from typing import Any
 import redis
 
 from comun.causes import Cause
-from comun.config.targets import Heartbeat, Targets
+from comun.config.targets import Job, Targets
 from comun.messages import Status
 from comun.store import heartbeat, monitoring
 from comun.store.maintenance import Periods
@@ -27,7 +27,7 @@ class Reporter:
     def __init__(self, client: redis.Redis) -> None:
         self._client = client
         self._calls = TargetCalls(client)
-        self._waiting_at: dict[str, float] = {}  # key → when a heartbeat target last had no need of a check
+        self._waiting_at: dict[str, float] = {}  # key → when a job last had no need of a check
         self._scheduled_since = 0.0
         self._versions: Mapping[str, str] = {}
         self._polls_with_versions = 0
@@ -85,15 +85,15 @@ class Reporter:
         return state.failed / 1e6 < self._scheduled_since and 0 <= waited < min(interval, spread) + answer_time
 
     def _find_late(self, named: Sequence[Observed], targets: Targets, now: float) -> list[Observed]:
-        """Return the targets without a recent answer. A heartbeat target that waits for a call gets no checks."""
+        """Return the targets without a recent answer. A job that waits for a call gets no checks."""
         late = [
             (target, state)
             for target, state in named
             if now - state.checked / 1e6 > target.normal_gap and not self._is_waiting(target, now)
         ]
         declared = (targets.with_key(target.key) for target, _state in late)
-        heartbeats = [target for target in declared if target and isinstance(target.probe, Heartbeat)]
-        waiting = {target.key: now for target in self._calls.list_waiting(heartbeats)}
+        jobs = [target for target in declared if target and isinstance(target.probe, Job)]
+        waiting = {target.key: now for target in self._calls.list_waiting(jobs)}
         self._waiting_at |= waiting
         return [pair for pair in late if pair[0].key not in waiting]
 

@@ -5,7 +5,7 @@ from math import inf
 
 from comun.config.receptor_model import Model
 from comun.config.settings import Settings
-from comun.config.targets import DEFAULT, NO_TARGETS, Heartbeat, Target, Targets
+from comun.config.targets import DEFAULT, NO_TARGETS, Job, Target, Targets
 from comun.ids import DEFAULT_KEY
 from comun.messages import Check, Status
 from observatorio.watch.targets.state import TargetState, Thresholds
@@ -27,7 +27,7 @@ class WatchedTarget:
     objective: float  # required availability, from 0 to 1
     longest_gap: float  # between two answers of an observed target
     is_simulated: bool = False
-    period: float | None = None  # of a heartbeat
+    period: float | None = None  # of a job
     grace: float = 0.0  # likewise
     cron: str | None = None  # likewise, with its time zone
     normal_gap: float = inf  # between two answers, if no check is missed
@@ -44,7 +44,7 @@ class WatchedTarget:
         return now - state.checked / 1e6 > self.longest_gap if state.checked else bool(state.failed)
 
     def is_excused(self, state: TargetState, check: Check, api_down_at: float) -> bool:
-        """Return whether a missed heartbeat may be the API's fault. `api_down_at` is when it was last seen down.
+        """Return whether a job's missed call may be the API's fault. `api_down_at` is when it was last seen down.
 
         A call that fell due during the outage could not arrive, so the target gets another period from its end. This
         is only for an API of an earlier release, which keeps no record of listening (`comun.store.listening`).
@@ -75,7 +75,7 @@ def build_roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str,
 
 
 def _watch_named(target: Target, settings: Settings) -> WatchedTarget:
-    heartbeat = target.probe if isinstance(target.probe, Heartbeat) else None
+    job = target.probe if isinstance(target.probe, Job) else None
     return WatchedTarget(
         name=target.name,
         key=target.key,
@@ -86,8 +86,8 @@ def _watch_named(target: Target, settings: Settings) -> WatchedTarget:
         objective=settings.monitor_target if target.objective is None else target.objective,
         longest_gap=max(MISSED_CHECKS * target.interval, settings.check_deadline) + target.timeout,
         is_simulated=isinstance(target.probe, Model),
-        period=heartbeat.period if heartbeat else None,
-        grace=heartbeat.grace if heartbeat else 0.0,
-        cron=str(heartbeat.cron) if heartbeat and heartbeat.cron else None,
+        period=job.period if job else None,
+        grace=job.grace if job else 0.0,
+        cron=str(job.cron) if job and job.cron else None,
         normal_gap=target.interval + target.timeout + PATH_TIME,
     )

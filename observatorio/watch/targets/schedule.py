@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 import redis
 
 from comun import store
-from comun.config.targets import Heartbeat, Target, Targets
+from comun.config.targets import Job, Target, Targets
 from comun.errors import SuiteError
 from comun.store.lease import Lease
 from comun.store.outbox import Outbox
@@ -84,9 +84,9 @@ class TargetScheduler:
             return
         self._timetable = self._timetable or Timetable(self._targets, now)
         due = self._timetable.take(now)
-        heartbeats = [target for target in due if isinstance(target.probe, Heartbeat)]
-        probed = [target for target in due if not isinstance(target.probe, Heartbeat)]
-        keys = [target.key for target in self._drop_saturated(probed + self._calls.visit(heartbeats))]
+        jobs = [target for target in due if isinstance(target.probe, Job)]
+        probed = [target for target in due if not isinstance(target.probe, Job)]
+        keys = [target.key for target in self._drop_saturated(probed + self._calls.visit(jobs))]
         for key, check_id in zip(keys, self._accept(keys), strict=True):
             self._sent[key].append(check_id)
 

@@ -11,11 +11,11 @@ import pytest
 
 from comun.causes import Cause, Code, unpack
 from comun.config.schedules import Cron
-from comun.config.targets import Heartbeat
+from comun.config.targets import Job
 from comun.store.listening import Listening
 from comun.store.target_calls import CallRecord
 
-MINUTE = Heartbeat(period=60, grace=10)
+MINUTE = Job(period=60, grace=10)
 T = 1_790_000_000.0
 
 
@@ -69,7 +69,7 @@ def test_no_interruption_is_held_against_a_job_that_keeps_its_rhythm(seed):
     rng = random.Random(seed)
     rhythm, times = rng.choice([2, 5, 8, 10, 10.5]), sorted(rng.sample(range(25, 200), 12))
     calls = [number * rhythm for number in range(200)]
-    assert find_alert_time(Heartbeat(10, 1), calls, list(zip(times[::2], times[1::2], strict=True)), 220) is None
+    assert find_alert_time(Job(10, 1), calls, list(zip(times[::2], times[1::2], strict=True)), 220) is None
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,7 @@ def at(text):
     ],
 )
 def test_a_cron_job_is_due_by_its_own_time_zone(expression, called, due):
-    heartbeat = Heartbeat(86_400, 600, cron=Cron(expression, ZoneInfo("Europe/Madrid")))
+    heartbeat = Job(86_400, 600, cron=Cron(expression, ZoneInfo("Europe/Madrid")))
     assert CallRecord(called=at(called)).lateness(heartbeat, at(due) + 600) == 0
 
 
@@ -121,7 +121,7 @@ def test_a_cron_job_is_due_by_its_own_time_zone(expression, called, due):
     ],
 )
 def test_only_an_interruption_that_covers_a_cron_jobs_run_skips_it(gap, deadline):
-    heartbeat, times = Heartbeat(86_400, 1_800, cron=Cron("0 4 * * *")), [at(f"2026-06-{t}Z") for t in (*gap, deadline)]
+    heartbeat, times = Job(86_400, 1_800, cron=Cron("0 4 * * *")), [at(f"2026-06-{t}Z") for t in (*gap, deadline)]
     heard = Listening(math.inf, ((times[0], times[1]),))
     assert CallRecord(called=at("2026-06-01 04:05Z")).lateness(heartbeat, times[2], heard) == 0
 
@@ -142,7 +142,7 @@ def test_a_call_that_is_late_during_a_young_run_is_not_blamed_on_the_run():
 def test_every_comparison_in_a_cause_is_true(seed):
     rng, compared = random.Random(seed), 0
     for _case in range(500):
-        heartbeat, now = Heartbeat(rng.uniform(1, 20), rng.uniform(0, 15)), T + rng.uniform(30, 60)
+        heartbeat, now = Job(rng.uniform(1, 20), rng.uniform(0, 15)), T + rng.uniform(30, 60)
         called, since, started, other, gap = (T + rng.uniform(0, 30) for _time in range(5))
         runs = rng.choice([None, (), (started,), (started, other)])
         record = CallRecord(called, rng.choice([0, since]), started=started, runs=runs)
@@ -199,7 +199,7 @@ def test_each_call_counts_for_its_own_run_whether_early_or_late(expression, seed
     for count in range(1, len(runs)):
         grace = rng.choice([2, period / 10, period, 3 * period])
         offsets = rng.choice([[-5], [-5, -0.5, 0, 1], [-5, min(grace, period - 6)], [min(grace, period - 1)]])
-        heartbeat = Heartbeat(period, grace, cron=cron)
+        heartbeat = Job(period, grace, cron=cron)
         record = replay_calls(heartbeat, runs[0] - 10, [run + rng.choice(offsets) for run in runs[:count]])
         assert record.lateness(heartbeat, runs[count] + grace) == 0
 
@@ -217,7 +217,7 @@ def test_each_call_counts_for_its_own_run_whether_early_or_late(expression, seed
     ],
 )
 def test_only_a_call_just_before_its_time_counts_as_early(fields, gap, due):
-    heartbeat = Heartbeat(86_400, 600, cron=Cron("0 4 * * *"))
+    heartbeat = Job(86_400, 600, cron=Cron("0 4 * * *"))
     record = CallRecord(**{name: at(f"2026-06-{time}Z") for name, time in fields.items()})
     gaps = (tuple(at(f"2026-06-{time}Z") for time in gap),) if gap else ()
     assert record.lateness(heartbeat, at(f"2026-06-{due}Z") + 600, Listening(math.inf, gaps)) == 0

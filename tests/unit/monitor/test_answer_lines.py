@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 from comun import ids, secrets
 from comun.causes import Cause, Code
-from comun.config.targets import Heartbeat, Target, Targets
+from comun.config.targets import Job, Target, Targets
 from comun.log_lines import CleanRecord
 from comun.messages import make_failed
 from monitor.tasks import register
@@ -13,7 +13,7 @@ from monitor.tasks import register
 
 def test_names_and_causes_are_logged_without_secrets(monkeypatch):
     monkeypatch.setattr(secrets, "_registered", {})
-    tasks, target = [], Target("job-canary-0123456789", Heartbeat(60, 1))
+    tasks, target = [], Target("job-canary-0123456789", Job(60, 1))
     results = Mock(settle=lambda checks: (checks, [True] * len(checks)))
     register(Mock(task=lambda _route: tasks.append), results, Mock(), Targets([target]))
     own = ids.new_id(1_800_000_000_000_000, 1)

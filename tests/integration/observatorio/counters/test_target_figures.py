@@ -11,7 +11,7 @@ from comun import store
 from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.schedules import Window
-from comun.config.targets import Heartbeat, Target, Targets
+from comun.config.targets import Job, Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Check, Status, make_failed
@@ -264,7 +264,7 @@ def test_an_outage_of_the_pipeline_opens_no_incident(suite):
 
 
 def test_a_heartbeat_that_fell_due_while_the_api_was_down_gets_another_period(broker_url):
-    suite = Suite(broker_url, probe=Heartbeat(period=100, grace=10))
+    suite = Suite(broker_url, probe=Job(period=100, grace=10))
     start = suite.clock
 
     def poll(second, *, api_is_up, **letters):

@@ -10,7 +10,7 @@ from comun import store
 from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
-from comun.config.targets import Heartbeat, Target, Targets
+from comun.config.targets import Job, Target, Targets
 from comun.errors import Overloaded
 from comun.ids import get_key, requested_at
 from comun.messages import Check, Role, Status
@@ -77,7 +77,7 @@ def test_the_limit_of_checks_in_flight_applies_to_named_targets(broker_url):
 
 
 def test_a_heartbeat_target_is_not_checked_before_its_first_call(broker_url):
-    job = Target("job", Heartbeat(3_600, 0), interval=2)
+    job = Target("job", Job(3_600, 0), interval=2)
     scheduled = Scheduled(broker_url, job)
     calls = TargetCalls(scheduled.store)
     assert (calls.is_pending(job), calls.is_pending(WEB)) == (True, False)
@@ -90,7 +90,7 @@ def test_a_heartbeat_target_is_not_checked_before_its_first_call(broker_url):
 
 
 def test_a_heartbeat_target_that_never_calls_becomes_unavailable(broker_url):
-    job = Target("job", Heartbeat(0.1, 0), interval=2)
+    job = Target("job", Job(0.1, 0), interval=2)
     scheduled = Scheduled(broker_url, job)
     assert wait_until(lambda: scheduled.run(2), 10)["job"] == 1
     assert TargetCalls(scheduled.store).causes([job])[0].code is Code.NO_HEARTBEAT
@@ -98,13 +98,13 @@ def test_a_heartbeat_target_that_never_calls_becomes_unavailable(broker_url):
 
 @pytest.mark.parametrize("value", ["", "soon", "nan", "-5", "1e99"])
 def test_an_unreadable_call_counts_as_none(broker_url, value):
-    job, client = Target("job", Heartbeat(60, 0)), store.connect(broker_url)
+    job, client = Target("job", Job(60, 0)), store.connect(broker_url)
     client.hset(store.TARGET_CALLS, mapping={f"{job.key}:called": value, f"{job.key}:since": 1_700_000_000})
     assert TargetCalls(client).causes([job])[0].code is Code.NO_HEARTBEAT
 
 
 def test_a_failure_that_a_success_follows_at_once_is_still_reported_once(broker_url):
-    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    job, calls = Target("job", Job(3_600, 0)), TargetCalls(store.connect(broker_url))
     calls.record(job, "3")
     assert [calls.causes([job])[0].detail for _check in range(2)] == ["exit 3", "exit 3"]
     calls.record(job, "fail")
@@ -114,7 +114,7 @@ def test_a_failure_that_a_success_follows_at_once_is_still_reported_once(broker_
 
 @pytest.mark.parametrize("status", ["-9", "-1073741819", "4294967295"])
 def test_the_exit_status_of_a_signal_or_of_windows_is_kept(broker_url, status):
-    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    job, calls = Target("job", Job(3_600, 0)), TargetCalls(store.connect(broker_url))
     calls.record(job, status)
     assert calls.causes([job]) == [Cause(Code.REPORTED, f"exit {status}")]
 
@@ -134,7 +134,7 @@ def test_the_exit_status_of_a_signal_or_of_windows_is_kept(broker_url, status):
     ],
 )
 def test_a_run_ends_only_by_its_own_id(broker_url, history, is_hung):
-    job, calls = Target("job", Heartbeat(3_600, 0)), TargetCalls(store.connect(broker_url))
+    job, calls = Target("job", Job(3_600, 0)), TargetCalls(store.connect(broker_url))
     for call in history.split():
         calls.record(job, *call.split(":"))
     calls.causes([job])  # carries a failure, if there was one
@@ -143,7 +143,7 @@ def test_a_run_ends_only_by_its_own_id(broker_url, history, is_hung):
 
 
 def test_a_killed_run_opens_an_incident_and_a_later_run_closes_it(broker_url):
-    job, calls = Target("job", Heartbeat(3_600, 0), failures=2), TargetCalls(store.connect(broker_url))
+    job, calls = Target("job", Job(3_600, 0), failures=2), TargetCalls(store.connect(broker_url))
     for _round in range(2):
         for call in (("start", "killed"), ("start", "next"), ("0", "next")):
             calls.record(job, *call)
@@ -151,7 +151,7 @@ def test_a_killed_run_opens_an_incident_and_a_later_run_closes_it(broker_url):
 
 
 def test_a_run_that_began_before_the_deadline_of_a_hung_one_does_not_close_its_incident(broker_url):
-    job, calls = Target("job", Heartbeat(3_600, 1), failures=1), TargetCalls(store.connect(broker_url))
+    job, calls = Target("job", Job(3_600, 1), failures=1), TargetCalls(store.connect(broker_url))
     calls.record(job, "start", "hung")
     calls.record(job, "start", "other")
     wait_until(lambda: calls.causes([job])[0], 10)
@@ -162,7 +162,7 @@ def test_a_run_that_began_before_the_deadline_of_a_hung_one_does_not_close_its_i
 
 
 def test_runs_that_never_end_take_bounded_space(broker_url):
-    job, client = Target("job", Heartbeat(3_600, 0)), store.connect(broker_url)
+    job, client = Target("job", Job(3_600, 0)), store.connect(broker_url)
     calls = TargetCalls(client)
     for number in range(3 * MAX_RUNS):
         calls.record(job, "start", f"{number} = {'x' * 1_000}")
@@ -172,7 +172,7 @@ def test_runs_that_never_end_take_bounded_space(broker_url):
 
 @pytest.mark.parametrize("runs", [{}, {"runs": "unreadable"}])
 def test_a_run_that_an_earlier_release_stored_is_still_timed(broker_url, runs):
-    job, client = Target("job", Heartbeat(3_600, 0)), store.connect(broker_url)
+    job, client = Target("job", Job(3_600, 0)), store.connect(broker_url)
     fields = {"started": client.time()[0] - 5, **runs}
     client.hset(store.TARGET_CALLS, mapping={f"{job.key}:{name}": value for name, value in fields.items()})
     calls = TargetCalls(client)

@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from observatorio.watch.targets.alerts import Receptor, apply_answers
+from observatorio.watch.targets.alerts import apply_answers
+from observatorio.watch.targets.state import TargetState
 from tests.unit.observatorio.watch.test_alerts import DEFAULT, answers
 
 
@@ -12,5 +13,5 @@ from tests.unit.observatorio.watch.test_alerts import DEFAULT, answers
 def test_a_receptor_of_90_percent_never_flaps_with_the_default_thresholds(count):
     chance = random.Random(0)
     text = "A" + "".join("A" if chance.random() < 0.9 else "u" for _ in range(count))
-    _, flips = apply_answers(Receptor(), answers(text), DEFAULT)
+    _, flips = apply_answers(TargetState(), answers(text), DEFAULT)
     assert flips == []

@@ -19,8 +19,8 @@ from observatorio.panel.snapshot import Snapshot, make_empty_snapshot
 from observatorio.panel.target_rows import Entry
 from observatorio.watch.alerts.health import ChannelFailure
 from observatorio.watch.incidents import Incident
-from observatorio.watch.targets.alerts import Receptor
 from observatorio.watch.targets.roster import build_roster
+from observatorio.watch.targets.state import TargetState
 
 ROOT = Path(__file__).parents[4]
 DEPLOY = ROOT / "deploy"
@@ -28,7 +28,7 @@ DEPLOY = ROOT / "deploy"
 
 def page(**values: object) -> str:
     def read(chunks: Sequence[Chunk], now: float) -> Snapshot:
-        return make_empty_snapshot(chunks)._replace(receptor=Receptor(Status.AVAILABLE), **values)
+        return make_empty_snapshot(chunks)._replace(receptor=TargetState(Status.AVAILABLE), **values)
 
     return generate_latest(build_registry(read, 0.99)).decode()
 
@@ -40,7 +40,7 @@ def samples(**values: object) -> list[Sample]:
 def target_samples() -> list[Sample]:
     """Return every sample that one target can have."""
     incident = Incident("default", Status.UNAVAILABLE, 1.0)
-    state = Receptor(Status.UNAVAILABLE, said=1.0, latency=1, incident=incident)
+    state = TargetState(Status.UNAVAILABLE, said=1.0, latency=1, incident=incident)
     entries = [Entry(build_roster(Settings())["default"], state)]
     families = (*target_metrics.collect_counters(entries, {}, {}), *target_metrics.collect_gauges(entries, 2.0))
     return [sample for family in families for sample in family.samples]

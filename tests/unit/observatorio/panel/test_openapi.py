@@ -27,10 +27,11 @@ from observatorio.panel.run_process import RunProcess
 from observatorio.panel.runs import Runs
 from observatorio.panel.runs_api import RunSources, make_runs_api
 from observatorio.panel.snapshot import make_empty_snapshot
-from observatorio.watch.job_calls import make_heartbeats
-from observatorio.watch.targets.alerts import Flip, Receptor, build_flip_event
+from observatorio.watch.job_calls import make_job_routes
+from observatorio.watch.targets.alerts import Flip, build_flip_event
 from observatorio.watch.targets.events import Event
 from observatorio.watch.targets.journal import Journal
+from observatorio.watch.targets.state import TargetState
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.25
@@ -58,7 +59,7 @@ def make_app() -> Flask:
         target=0.99,
     )
     app.register_blueprint(make_api(sources))
-    app.register_blueprint(make_heartbeats(NO_TARGETS, print))
+    app.register_blueprint(make_job_routes(NO_TARGETS, print))
     runs = RunSources(create_autospec(Runs, instance=True), create_autospec(RunProcess, instance=True), has_token=False)
     app.register_blueprint(make_runs_api(runs))
     return app
@@ -75,7 +76,7 @@ def full_state() -> dict[str, Any]:
     facts = make_empty_snapshot(plan.chunks)._replace(
         recent=checks,
         events=[flip, {"at": NOW, "kind": "restart", "text": "…"}],
-        receptor=Receptor(Status.UNAVAILABLE, since=first),
+        receptor=TargetState(Status.UNAVAILABLE, since=first),
         receptor_choice=Choice("", "bernoulli?p=0.9", 0.9, 0.0, ""),
         workers=[{"role": "logs", "beat": NOW}],
         depths={"platform": 3, "callcenter": 0, "monitor": 0, "logs": 0},

@@ -6,7 +6,7 @@ from observatorio.counters.latency import BUCKETS
 from observatorio.counters.time_buckets import SECOND, WIDTH, Chunk, Count, locate_counters
 from observatorio.panel import snapshot
 from observatorio.panel.panel_state import build_state, describe_check, plan_panel
-from observatorio.watch.targets.alerts import Receptor
+from observatorio.watch.targets.state import TargetState
 
 NOW = 1_790_000_000.0
 
@@ -58,7 +58,7 @@ def receptor(*, last_answer: float, waiting: float | None = None) -> dict[str, A
     """
     poll = plan_panel(NOW)
     facts = snapshot.make_empty_snapshot(poll.chunks)
-    facts = facts._replace(receptor=Receptor(Status.AVAILABLE, 7), recent=[ended(NOW - last_answer - 0.5, 0.5)])
+    facts = facts._replace(receptor=TargetState(Status.AVAILABLE, 7), recent=[ended(NOW - last_answer - 0.5, 0.5)])
     if waiting is not None:
         chunks = {chunk: list(counters) for chunk, counters in facts.chunks.items()}
         for chunk, places in locate_counters({int(NOW - waiting): {Count.ACCEPTED: 1}}).items():

@@ -7,19 +7,19 @@ import pytest
 
 from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
-from comun.config.targets import Heartbeat, Target, Targets
+from comun.config.targets import Job, Target, Targets
 from comun.errors import StoreUnavailable
 from comun.ids import add_target_key, new_id
 from comun.messages import make_failed
 from comun.middleware import PROBLEM, make_guard, protect, split_query_token
 from monitor.web import create_app
-from observatorio.watch.job_calls import make_heartbeats, map_heartbeat_tokens
+from observatorio.watch.job_calls import make_job_routes, map_job_tokens
 from tests.support.monitor import check
 
 NOW = 1_790_000_000_000_000
 OWN, MONITORS = "the-targets-own-token", "the-monitors-token"
-WEB, JOB = Target("web", parse("tcp://127.0.0.1:1")), Target("job", Heartbeat(60, 6))
-GUARDED = Target("facturación", Heartbeat(60, 6, OWN))
+WEB, JOB = Target("web", parse("tcp://127.0.0.1:1")), Target("job", Job(60, 6))
+GUARDED = Target("facturación", Job(60, 6, OWN))
 TARGETS = Targets([WEB, JOB, GUARDED])
 ID = add_target_key(new_id(NOW, 1), WEB.key)
 
@@ -29,10 +29,10 @@ class Api:
         self.intake, self.results, self.record = Mock(), Mock(), Mock()
         self.intake.accept.return_value, self.intake.accept_for.return_value = new_id(NOW, 1), [ID]
         app = create_app(intake=self.intake, outbox=Mock(), results=self.results, targets=TARGETS, **options)
-        app.register_blueprint(make_heartbeats(TARGETS, self.record))
+        app.register_blueprint(make_job_routes(TARGETS, self.record))
         protect(
             app,
-            refusal=make_guard(token=token, allow_public=False, heartbeat_tokens=map_heartbeat_tokens(TARGETS)),
+            refusal=make_guard(token=token, allow_public=False, heartbeat_tokens=map_job_tokens(TARGETS)),
             beat=Mock(),
         )
         self.client = app.test_client()
@@ -182,7 +182,7 @@ def test_an_unknown_report_is_not_blamed_on_the_token_or_the_name():
 
 
 def test_names_that_differ_only_in_case_stay_apart():
-    tokens = map_heartbeat_tokens(Targets([JOB, Target("Job", Heartbeat(60, 6, OWN))]))
+    tokens = map_job_tokens(Targets([JOB, Target("Job", Job(60, 6, OWN))]))
     assert [tokens.get(name) for name in ("job", "Job", "JOB")] == ["", OWN, None]
 
 

@@ -4,7 +4,6 @@ from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Check, Status
 from observatorio.watch.targets.alerts import (
-    Receptor,
     Thresholds,
     apply_answers,
     apply_overdue_checks,
@@ -12,6 +11,7 @@ from observatorio.watch.targets.alerts import (
     is_reminder_due,
     is_silent,
 )
+from observatorio.watch.targets.state import TargetState as Receptor
 
 START = 1_795_000_000_000_000
 DEFAULT = Thresholds(Settings().alert_failures, Settings().alert_successes)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from comun.config.settings import Settings
-from comun.config.targets import Heartbeat
+from comun.config.targets import Job
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
 from comun.ids import target_key
@@ -38,7 +38,7 @@ def test_the_defaults_suit_a_real_component(read):
 
 def test_a_heartbeat_alerts_at_the_first_late_check(read):
     (target,) = read(BEAT)
-    assert (target.probe, target.interval, target.failures, target.successes) == (Heartbeat(60, 6), 10, 1, 1)
+    assert (target.probe, target.interval, target.failures, target.successes) == (Job(60, 6), 10, 1, 1)
 
 
 def test_quantities_take_the_usual_spellings_and_variables(read):
