@@ -30,6 +30,7 @@ from comun.log_lines import install_record_factory
 from comun.reasons import reason
 from comun.text import clean_lines
 from experimento.cli import localized
+from experimento.cli.localized import lang
 from experimento.exits import Exit
 
 log = logging.getLogger(__name__)
@@ -91,13 +92,6 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     for name, summary in purpose.commands.items()
 }
 OPTIONS = _(localized.OPTIONS)  # for scripts with a plain click command; the language was chosen above
-# Declared for `--help` only: `language.start` removes a valid `--lang` from the arguments before click parses them.
-lang = localized.option(
-    OPTION,
-    type=click.Choice(LANGUAGES),
-    expose_value=False,
-    help=N_("Idioma, español o inglés; por omisión, el del entorno (LANG)."),
-)
 
 
 class Commands(localized.Group):

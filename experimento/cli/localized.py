@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from comun.i18n.language import N_, _
+from comun.i18n.language import LANGUAGES, N_, OPTION, _
 
 OPTIONS = N_("[OPCIONES]")  # placeholder in the usage line
 
@@ -107,3 +107,12 @@ def list_arguments(name: str, *, without: str = "") -> list[str]:
 
 def group(name: str | None = None, cls: type[Group] = Group, **options: Any) -> Callable[[Any], Group]:
     return click.group(name, cls=cls, **options)
+
+
+# Declared for `--help` only: `language.start` removes a valid `--lang` from the arguments before click parses them.
+lang = option(
+    OPTION,
+    type=click.Choice(LANGUAGES),
+    expose_value=False,
+    help=N_("Idioma, español o inglés; por omisión, el del entorno (LANG)."),
+)
