@@ -3,9 +3,9 @@
 import threading
 import time
 
+from comun.checks import EARLIEST, LATEST
 from comun.errors import WrongClock
 from comun.i18n.language import N_
-from comun.messages import EARLIEST, LATEST
 
 SET_BACK = 1_000_000  # microseconds; a larger backward jump counts as a clock reset and is followed
 

@@ -37,6 +37,21 @@ class WrongResult(SuiteError):
         return TypeError, self.args  # a pool child sends its error to the worker, and a function may not pickle
 
 
+class NothingSent(SuiteError):
+    """Raised when a role's task ends without sending its checks on."""
+
+    def __init__(self, message: str, function: object = None) -> None:
+        super().__init__(message)
+        self.function = function
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return NothingSent, self.args  # as for WrongResult
+
+
+class WrongRoute(SuiteError):
+    """Raised when a role sends checks to a task that is not their next."""
+
+
 class StoreUnavailable(SuiteError):
     """Raised when the store or the broker is unreachable, times out or temporarily refuses writes."""
 

@@ -10,7 +10,8 @@ from datetime import datetime
 from io import SEEK_END
 from typing import Any, BinaryIO, NamedTuple, Protocol
 
-from comun.messages import Check, Hop, Status
+from comun.checks import Check
+from comun.messages import Hop, Status
 
 LOGS = "logs.txt"
 ANSWERS = "call_center_status.txt"
@@ -39,6 +40,11 @@ def format_events(events: Iterable[Event]) -> str:
         text = TEXTS.get((hop, None)) or TEXTS[hop, status]
         lines.append(f"[{clock_by_second[second]}.{microseconds}] - {text}\n")
     return "".join(lines)
+
+
+def format_answers(answers: Iterable[tuple[str, Status]]) -> str:
+    """Format pairs of a check's id and its answer as lines of `call_center_status.txt`."""
+    return "".join([ANSWER_LINES[status] for _check_id, status in answers])
 
 
 def format_lines(check: Check) -> list[str]:

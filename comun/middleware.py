@@ -12,6 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary
 
+import orjson
 from flask import Flask, Response, current_app, has_request_context, request
 from werkzeug.datastructures import Authorization, WWWAuthenticate
 from werkzeug.exceptions import BadRequest, Forbidden, HTTPException, InternalServerError, Unauthorized
@@ -31,7 +32,6 @@ Headers = list[tuple[str, str]]
 Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
-_ACCEPTED_JSON = json.dumps(ACCEPTED, ensure_ascii=False)
 CHECKS = "/status"  # always answered in Spanish
 JOB_CALLS = "/heartbeat/"  # + a target's name
 _SHORTEST_TOKEN = 16  # characters
@@ -84,6 +84,14 @@ class EnvironHook:
 
     def __call__(self) -> Any:
         return self.function(request.environ)
+
+
+def configure_app(app: Flask) -> None:
+    """Set how an application writes JSON and matches paths, and have it return errors as problem+json."""
+    app.json.ensure_ascii = False  # type: ignore[attr-defined]
+    app.json.sort_keys = False  # type: ignore[attr-defined]  # keep hops in path order
+    app.url_map.merge_slashes = False  # merging would redirect to a URL built from the client's Host header
+    app.register_error_handler(Exception, handle_error)
 
 
 def protect(
@@ -184,13 +192,18 @@ def refuse_unknown_parameters(query: Query, *known: str) -> None:
         raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
 
 
-def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, list[tuple[str, str]]]:
-    """Return the body and headers of a successful `GET /status` response. A target's name needs no escaping."""
-    target_field = f',"target":"{target}"' if target else ""
-    body = f'{{"status":{_ACCEPTED_JSON},"id":"{check_id}"{target_field}}}\n'.encode()
-    length = str(len(body))
-    location = f"/status/{check_id}"
-    return body, [("Content-Type", "application/json"), ("Content-Length", length), ("Location", location)]
+def build_accepted_response(check_id: str, target: str = "") -> tuple[bytes, Headers]:
+    """Return the body and headers for an accepted check, with the name of its target if the request gave one."""
+    fields = {"status": ACCEPTED, "id": check_id}
+    if target:
+        fields["target"] = target
+    return build_json_response(fields, location=f"/status/{check_id}")
+
+
+def build_json_response(fields: Mapping[str, object], *, location: str) -> tuple[bytes, Headers]:
+    """Return a body and its headers. Unlike `jsonify`, this needs no Flask context, so the shortcut can send it."""
+    body = orjson.dumps(fields, option=orjson.OPT_APPEND_NEWLINE)
+    return body, [("Content-Type", "application/json"), ("Content-Length", str(len(body))), ("Location", location)]
 
 
 def handle_error(error: Exception) -> Response:

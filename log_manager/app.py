@@ -15,7 +15,8 @@ from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
-from log_manager.tasks import Retention, claim_at_start, register
+from log_manager.tasks import register
+from log_manager.upkeep import Retention, claim_at_start
 from observatorio.watch import targets_file
 
 settings = Settings.load_or_exit()

@@ -10,17 +10,18 @@ import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import partial
 from os.path import lexists
 from pathlib import Path
 from typing import NamedTuple
 
 from comun import files as own
 from comun.causes import UNRECORDED
+from comun.checks import Check
 from comun.errors import FilesUnavailable
-from comun.i18n.language import _
+from comun.i18n.language import _, use_session_language
 from comun.ids import from_bytes, new_id, to_bytes
 from comun.ledger_format import (
-    ANSWER_LINES,
     ANSWERS,
     LEDGER,
     LOGS,
@@ -32,10 +33,11 @@ from comun.ledger_format import (
     VERSION,
     Committed,
     Event,
+    format_answers,
     format_events,
     has_rotated,
 )
-from comun.messages import Check, Hop, Status
+from comun.messages import Hop, Status
 from log_manager.files import AppendedFile
 from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
@@ -88,6 +90,14 @@ class _Identity(NamedTuple):
     database_inode: int | None
 
 
+class NewLines(NamedTuple):
+    """The events and answers of a batch that are not written yet."""
+
+    events: list[Event]
+    answers: list[tuple[str, Status]]  # each with its check's id
+    append: Callable[[str, str], None]  # takes the name of one of the two files, and whole lines
+
+
 class Ledger:
     """The ledger and both text files of one directory. Safe for use by several processes.
 
@@ -127,7 +137,15 @@ class Ledger:
         self._thread_lock = threading.Lock()
 
     def record(self, hop: Hop, checks: Sequence[Check]) -> int:
-        """Write the new lines of a batch at `hop`, and return the number of event lines written.
+        """Write the new lines of a batch as the unedited `write_log` does, and return the number of event lines."""
+        with self.open_batch(hop, checks) as new:
+            new.append(LOGS, format_events(new.events))
+            new.append(ANSWERS, format_answers(new.answers))
+        return len(new.events)
+
+    @contextmanager
+    def open_batch(self, hop: Hop, checks: Sequence[Check]) -> Iterator[NewLines]:
+        """Yield what a batch at `hop` adds to the files, for the caller to append. Then commit it as written.
 
         Raises FilesUnavailable, in which case nothing is recorded and a retry is safe.
         """
@@ -146,19 +164,22 @@ class Ledger:
             db.executemany(UPSERT, rows)
             if hop is Hop.RECEIVED:
                 db.executemany("INSERT OR IGNORE INTO causes VALUES (?, ?)", _list_causes(checks, additions.rows))
-            # 3. Append the lines.
             _record_utc_offsets(db, additions.events)
-            answers = "".join(ANSWER_LINES[status] for _, status in additions.answers)
-            files[LOGS] = self._files[LOGS].append(files[LOGS], format_events(additions.events))
-            files[ANSWERS] = self._files[ANSWERS].append(files[ANSWERS], answers)
-        return len(additions.events)
+            # 3. Let the caller append the lines.
+            yield NewLines(additions.events, additions.answers, partial(self._append, files))
+
+    def _append(self, files: dict[str, Committed], name: str, text: str) -> None:
+        if name not in self._files:
+            with use_session_language():
+                raise ValueError(_("los nombres de los archivos son fijos: {names}", names=", ".join(self._files)))
+        files[name] = self._files[name].append(files[name], text)
 
     def record_plain(self, task_id: str, line: str) -> None:
         """Write a custom event's line, once per Celery task id. Raises FilesUnavailable."""
         with self._transaction() as (db, files):
             values = task_id, line, self._generations[LOGS]
             if db.execute("INSERT OR IGNORE INTO plain (task_id, line, logs) VALUES (?, ?, ?)", values).rowcount:
-                files[LOGS] = self._files[LOGS].append(files[LOGS], line)
+                self._append(files, LOGS, line)
 
     def cut(self, before: int) -> int:
         """Delete checks that were requested before `before` (microseconds), have ended and have left the outbox.

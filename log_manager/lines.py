@@ -6,13 +6,15 @@ from datetime import datetime
 from functools import cache
 from typing import NamedTuple
 
+from comun.checks import Check, decode
 from comun.errors import MalformedMessage
 from comun.i18n.language import _
 from comun.ids import get_key
-from comun.messages import PATH_HOPS, Check, Hop, Status
+from comun.messages import PATH_HOPS, Hop, Status
 
 # Maximum characters in each field of a custom event.
 MAX_FIELD_LENGTH = {"component": 200, "message": 10_000, "date": 64}
+TRAIL_LENGTH = {**{hop: int(hop) for hop in Hop}, Hop.ABANDONED: 2}  # requested and abandoned
 
 
 class Row(NamedTuple):
@@ -85,6 +87,14 @@ def _find_missing_events(bits: int, hop: Hop) -> tuple[tuple[tuple[Hop, int, int
             missing_events.append((event, event - 1, index))
             added_bits |= get_hop_bit(event)
     return tuple(missing_events), added_bits
+
+
+def decode_hop_report(number: object, batch: object) -> tuple[Hop, list[Check]]:
+    """Decode the arguments with which a role calls `write_log`. Raises MalformedMessage."""
+    if type(number) is not int or number not in TRAIL_LENGTH:
+        raise MalformedMessage(_("salto desconocido: {found}", found=repr(str(number)[:64])))
+    hop = Hop(number)
+    return hop, decode(batch, TRAIL_LENGTH[hop])
 
 
 def format_plain_line(

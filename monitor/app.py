@@ -24,9 +24,10 @@ from comun.middleware import make_guard, protect
 from comun.store import heartbeat
 from comun.store import requirements as store_requirements
 from comun.store.target_calls import TargetCalls
+from monitor.check_view import watch_routes
 from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
-from monitor.web import create_app, watch_routes
+from monitor.web import create_app
 from monitor.worker import bus, celery, figures, intake, journal, outbox, results, settings, targets
 from observatorio.panel import metrics, snapshot
 from observatorio.panel.api import Sources, make_api

@@ -2,12 +2,14 @@
 
 import inspect
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
-from flask import Response, current_app, request
+from flask import Flask, Response, current_app, request
 from werkzeug.exceptions import MethodNotAllowed
 
-from comun.middleware import Query, read_query
+from comun.messaging.code_watch import CodeWatch
+from comun.middleware import Query, code_watches, read_query
 from monitor.intake import Intake
 
 Accept = Callable[[], Awaitable[str]]  # accepts a check and returns its id
@@ -42,10 +44,23 @@ class CheckView:
         except StopIteration as end:
             return end.value
         result.close()
-        raise RuntimeError("the handler of GET /status can await only `accept`")
+        raise RuntimeError("the handler of GET /status can await only its second argument")
 
     async def _accept(self) -> str:
         outcome = request.environ.pop(EARLIER_OUTCOME, None)
         if isinstance(outcome, Exception):
             raise outcome
         return outcome or self.intake.accept()
+
+
+def make_check_view(intake: Intake) -> Callable[[Handler], CheckView]:
+    """Return a decorator that turns a handler into a Flask view, whose checks go to `intake`."""
+    return partial(CheckView, intake)
+
+
+def watch_routes(app: Flask, code_watch: CodeWatch) -> None:
+    """Report the exceptions of every route, and an endless loop in `GET /status`."""
+    code_watches[app] = code_watch
+    for view in map(inspect.unwrap, app.view_functions.values()):
+        if isinstance(view, CheckView):
+            code_watch.add_entry_point(view.handler)

@@ -6,8 +6,9 @@ from typing import Any
 import redis
 from prometheus_client import CollectorRegistry
 
+from comun.checks import Check
 from comun.config.settings import Settings
-from comun.messages import DEADLINE, Check, Status
+from comun.messages import DEADLINE, Status
 from comun.messaging import queues
 from comun.middleware import Wsgi
 from comun.store import Command

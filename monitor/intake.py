@@ -13,11 +13,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from comun.checks import Check, make_requested
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
 from comun.i18n.language import N_
 from comun.ids import add_target_key, new_id
-from comun.messages import Check, Hop, Route, make_requested
+from comun.messages import Hop, Route
 from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
 from comun.store.outbox import Outbox

@@ -10,10 +10,11 @@ from itertools import compress
 from typing import NamedTuple
 
 from comun import store
+from comun.checks import Check, make_requested
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.ids import requested_at
-from comun.messages import Check, Hop, Route, Status, make_requested
+from comun.messages import Hop, Route, Status
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.lease import Lease

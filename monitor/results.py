@@ -8,8 +8,8 @@ import orjson
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.ids import requested_at
-from comun.messages import Check
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
 from comun.store.result_codec import decode_result, encode_result
 from comun.store.script import Script

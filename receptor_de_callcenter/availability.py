@@ -17,6 +17,16 @@ _NORMAL = NormalDist()
 
 
 AnswerModel = Callable[[str], Status]  # the answer for a check's id
+Decide = Callable[[str, float, int], object]  # a check's id, the availability and the seed → a bool or a Status
+
+
+def draw_number(check_id: str, seed: int) -> float:
+    """Return a check's random number, from 0 up to but not including 1.
+
+    It depends only on the seed and the id, so a redelivered check gets the same one. It is the first 53 bits of BLAKE2b
+    keyed with the seed, which is all that a float holds.
+    """
+    return (_hash_id(seed, check_id) >> 11) / 2**53
 
 
 @overload
@@ -26,12 +36,16 @@ def bernoulli(availability: float, seed: int, check_id: str) -> Status: ...
 def bernoulli(availability: float, seed: int, check_id: str | None = None) -> Status | AnswerModel:
     """Return AVAILABLE with probability `availability` (0 to 1) for an id, or without one, that function of the id.
 
-    The result depends only on the seed and the id, so a redelivered check gets the same answer. The random number is 64
-    bits of BLAKE2b keyed with the seed, read as a fraction of 2**64.
+    Simulated named targets and the examples answer with this. The call center has its own draw in `tasks.py`, to edit.
     """
     if check_id is None:
         return lambda later_id: bernoulli(availability, seed, later_id)
-    return Status.AVAILABLE if _hash_id(seed, check_id) < int(availability * 2**64) else Status.UNAVAILABLE
+    return Status.AVAILABLE if draw_number(check_id, seed) < availability else Status.UNAVAILABLE
+
+
+def decide_by_bernoulli(check_id: str, availability: float, seed: int) -> Status:
+    """Return the answer of `bernoulli`, as a `Decide`."""
+    return bernoulli(availability, seed, check_id)
 
 
 class Behaviour(NamedTuple):
@@ -41,13 +55,15 @@ class Behaviour(NamedTuple):
     seconds: float  # the delay before the answer; infinite if it hangs
 
 
-def simulate_response(model: Model, check_id: str, now: float, since: float) -> Behaviour:
+def simulate_response(
+    model: Model, check_id: str, now: float, since: float, is_available: Decide = decide_by_bernoulli
+) -> Behaviour:
     """Return the simulated response to a check at `now`. `since` is when the model was set; both are epoch seconds.
 
     Every random choice is a hash of the seed and the id, so the same arguments give the same response.
     """
     if model.kind == "bernoulli":
-        up = bool(bernoulli(model.p, model.seed, check_id))
+        up = bool(is_available(check_id, model.p, model.seed))
     elif model.kind == "outages":
         up = is_up(model, now)
     else:

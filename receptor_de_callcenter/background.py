@@ -10,10 +10,11 @@ from contextlib import suppress
 from functools import partial
 
 from comun.causes import Cause
+from comun.checks import Check, Reading, add_reading, make_failed
 from comun.config.receptor_model import TIMEOUTS
 from comun.errors import StoreUnavailable
 from comun.ids import get_key
-from comun.messages import Check, Reading, Status, add_reading, make_failed
+from comun.messages import Status
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
 from observatorio.probes.failures import Failure

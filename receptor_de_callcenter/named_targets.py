@@ -10,13 +10,13 @@ from collections.abc import Iterable, Sequence
 import redis
 
 from comun.causes import Cause, Code
+from comun.checks import Check
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.ids import get_key
-from comun.messages import Check
 from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
 from observatorio.probes import Probe, build_probe

@@ -9,11 +9,11 @@ from pathlib import Path
 
 from comun.brokers.address import BrokerAddress
 from comun.causes import Cause, Code, Obstacle
+from comun.checks import Reading
 from comun.config.receptor_model import Component, Model
 from comun.config.targets import CeleryQueue, Job, Target
 from comun.errors import ConfigurationError
 from comun.installation import WORK_DIR
-from comun.messages import Reading
 from observatorio.probes import build_probe
 from observatorio.probes.failures import Failure
 from observatorio.probes.probe_queue import ProbeQueue

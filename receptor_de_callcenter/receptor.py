@@ -16,7 +16,7 @@ from observatorio.probes import build_probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.asking import Answer, answer_for
-from receptor_de_callcenter.availability import bernoulli, simulate_response
+from receptor_de_callcenter.availability import Decide, decide_by_bernoulli, simulate_response
 from receptor_de_callcenter.components import build_default_target
 from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
 from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulated_cause
@@ -37,6 +37,7 @@ class Receptor:
         """Raises ConfigurationError if the configured component cannot be set up."""
         self.settings = settings
         self.chosen = chosen
+        self.is_available: Decide = decide_by_bernoulli  # the dispatcher sets the draw of `tasks.py`
         self._answered = answered
         self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
         self._function = function
@@ -72,13 +73,14 @@ class Receptor:
         if isinstance(model, Component) or model.takes_time:
             return self._probe_all(model, since, ids)
         if model.kind == "bernoulli" and not model.malformed:
-            answers: list[object] = [bernoulli(model.p, model.seed, check_id) for check_id in ids]
+            answers = [self.is_available(check_id, model.p, model.seed) for check_id in ids]
             for answer in answers:
                 if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
-                    raise WrongResult(bernoulli, answer, "bool | Status")
+                    raise WrongResult(self.is_available, answer, "bool | Status")
             return [None if answer else SIMULATED for answer in answers]
         now = time.time()
-        return [simulated_cause(simulate_response(model, check_id, now, since).status) for check_id in ids]
+        responses = [simulate_response(model, check_id, now, since, self.is_available) for check_id in ids]
+        return [simulated_cause(response.status) for response in responses]
 
     def queue(self) -> ProbeQueue | None:
         """Return the queue of the call center's probes, or None if it answers in the task's own thread."""
@@ -115,6 +117,6 @@ class Receptor:
         target = build_default_target(model, self.settings.receptor_timeout, self.settings.receptor_headers)
         at_once = self.settings.receptor_concurrency
         if isinstance(model, Model):
-            return ProbeQueue(target, SimulatedProbe(model, since), at_once=at_once)
+            return ProbeQueue(target, SimulatedProbe(model, since, self.is_available), at_once=at_once)
         probe = self._function or build_probe(target, model)
         return ProbeQueue(target, probe, at_once=at_once, observe=CauseLog(target).observe)

@@ -1,118 +1,39 @@
-"""The receptor's Celery task, which answers each check from its target's model, probe or last heartbeat.
+"""The call center's receptor. It answers each check with "available" or "unavailable".
 
-By default the call center is simulated. `AVAILABILITY` in `comun/messages.py` says how often it is available.
+Its task arrives on the queue `callcenter`. There is no real call center: each answer is drawn at random.
 """
 
 import logging
-from collections import Counter
-from collections.abc import Sequence
-from typing import Any
 
-from celery import signals
-
-from comun.i18n.language import _, use_session_language
-from comun.ids import get_key
-from comun.messages import Check, Route
+from comun.checks import Check
+from comun.messages import Route
 from comun.messaging.bus import Bus
-from comun.store.probe_leases import ProbeLeases
-from comun.store.receptor_choice import BEAT_FIELD
-from observatorio.watch import targets_file
-from receptor_de_callcenter.availability import AnswerModel
-from receptor_de_callcenter.background import Background, with_answer
-from receptor_de_callcenter.components import Ask
+from receptor_de_callcenter.availability import draw_number
+from receptor_de_callcenter.dispatcher import Answerer, Dispatcher, summarize_answers
 from receptor_de_callcenter.named_targets import NamedTargets
-from receptor_de_callcenter.receptor import Receptor
-
-__all__ = ["Receptor", "register"]
 
 log = logging.getLogger(__name__)
 
 
-def register(
-    bus: Bus, receptor: Receptor | AnswerModel | Ask, named: NamedTargets | None = None, *, concurrency: int = 1
-) -> None:
-    """Register the receptor's task. `receptor` answers the call center's checks, and `named` those of named targets.
+def is_available(check_id: str, availability: float, seed: int) -> bool:
+    """Decide the answer to one check. `availability` is the 0.9 of `comun/messages.py`, unless a setting changes it."""
+    # Like `random.random()`, but the same check always gets the same number, even if its message arrives twice.
+    number = draw_number(check_id, seed)
+    return number < availability
 
-    `receptor` may be a function from a check's id to a bool or a Status, which takes the place of RECEPTOR_MODEL.
-    `concurrency` calls of it run at a time. Above 1 it must be thread-safe, and RECEPTOR_TIMEOUT limits each call.
-    `named` defaults to the targets file.
+
+def register(bus: Bus, receptor: Answerer, named: NamedTargets | None = None, *, concurrency: int = 1) -> None:
+    """Define the receptor's task. `app.py` calls this when the worker starts.
+
+    By default, the dispatcher answers with `is_available`. The other arguments let it ask a function of yours, or a
+    real service, instead (docs/extending.md).
     """
-    if not isinstance(receptor, Receptor):
-        receptor = Receptor.from_function(bus, receptor, concurrency)
-    elif concurrency != 1:
-        with use_session_language():
-            raise TypeError(_("concurrency es para una función propia; para un modelo, use RECEPTOR_CONCURRENCY"))
-    answer_checks = _Dispatcher(bus, receptor, named).answer_checks
+    dispatcher = Dispatcher(bus, receptor, named, concurrency, is_available)
 
-    # A probe takes time, so its answer gets the timestamp of its end.
-    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)
-    def callcenter_request(checks: list[Check]) -> tuple[list[Check], str]:
-        """Return the answers to forward to the platform, and a message for the worker's log."""
-        answers = answer_checks(checks)
-        return answers, _summarize_answers(answers)
-
-
-class _Dispatcher:
-    """Sends each check to its target: the call center, or a named target of the targets file."""
-
-    def __init__(self, bus: Bus, receptor: Receptor, named: NamedTargets | None) -> None:
-        if named is None:
-            named = NamedTargets.make_or_exit(
-                targets_file.load_or_exit(receptor.settings), bus.store, receptor.settings
-            )
-        self._bus = bus
-        self._receptor = receptor
-        self._targets = named
-        leases = ProbeLeases(bus.store)
-        self._background = Background(leases, self._forward_answers, receptor.settings.resend_grace, bus.answered)
-        bus.beat_fields[BEAT_FIELD] = receptor.chosen.describe_own().encode()
-        bus.when_ready(self._start)
-        signals.worker_shutdown.connect(self._shut_down, weak=False)
-        signals.worker_process_shutdown.connect(self._shut_down, weak=False)  # a prefork child runs its own probes
-
-    def answer_checks(self, checks: list[Check]) -> list[Check]:
-        """Return the answers that are known at once. The other checks are probed and forwarded in the background."""
-        named_checks = [check for check in checks if get_key(check.id)]
-        if not named_checks:
-            return self._answer_call_center(checks)
-        answers, probes = self._targets.split(named_checks)
-        self._background.start(probes)
-        if call_center_checks := [check for check in checks if not get_key(check.id)]:
-            answers += self._answer_call_center(call_center_checks)
-        return answers
-
-    def _answer_call_center(self, checks: list[Check]) -> list[Check]:
-        """Wait for the call center's answers, unless it is slow and the wait would delay named targets."""
-        probe_queue = self._receptor.queue() if self._targets else None
-        if probe_queue:
-            self._background.wait_for_room()
-            self._background.start([(check, probe_queue) for check in checks])
-            return []
-        causes = self._receptor.causes([check.id for check in checks])
-        return [with_answer(check, cause) for check, cause in zip(checks, causes, strict=True)]
-
-    def _forward_answers(self, answers: list[Check]) -> None:
-        self._bus.forward(answers, Route.CALLCENTER_REQUEST)
-        log.info(_summarize_answers(answers))
-
-    def _start(self) -> None:
-        self._bus.takes_time = self._receptor.chosen.takes_time
-        self._receptor.chosen.start()
-
-    def _shut_down(self, **_signal: Any) -> None:
-        self._background.shut_down()
-        self._targets.close()
-
-
-def _summarize_answers(answers: Sequence[Check]) -> str:
-    """Return the log message that counts the answers by status and by cause; empty if there are none."""
-    if not answers:
-        return ""
-    causes = [check.cause for check in answers if not check.status]
-    count_by_code = Counter(cause.code for cause in causes if cause)
-    unavailable = count_by_code.total()
-    summary = f"Consultas respondidas: {len(answers) - unavailable} disponible, {unavailable} no disponible"
-    if not unavailable:
-        return summary
-    details = ", ".join(f"{code}: {count}" for code, count in count_by_code.items())
-    return f"{summary} ({details})"
+    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)  # the time in `logs.txt` is that of the answer
+    def callcenter_request(checks: list[Check]) -> None:
+        """Answer the checks, and send the answers back to the platform, on the queue `platform`."""
+        answers = dispatcher.answer_checks(checks)  # the same checks, each with its `status`
+        bus.send_task(Route.PLATFORM_CALLBACK, answers)
+        if answers:  # those of a real service are sent later
+            log.info(summarize_answers(answers))

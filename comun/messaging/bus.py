@@ -1,20 +1,24 @@
-"""Register Celery tasks and forward each batch to its next `Route`."""
+"""Register Celery tasks and send each batch of checks to the next one."""
 
 import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from contextvars import ContextVar
+from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any
 
 from celery import signals
 from celery.worker import state as worker_state
 
+from comun.checks import Check, decode, encode, stamp
 from comun.clock import Clock
 from comun.config.settings import Settings
-from comun.errors import WrongResult
-from comun.messages import MAX_BATCH, Check, Hop, Role, Route, Status, decode, encode, stamp
+from comun.errors import NothingSent, WrongResult, WrongRoute
+from comun.i18n.language import _, use_session_language
+from comun.messages import MAX_BATCH, Hop, Role, Route, Status
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
 from comun.messaging.code_watch import CodeWatch, locate_caller, locate_function
 from comun.messaging.delayed_hops import DelayedHops
@@ -26,10 +30,25 @@ from comun.store.retry import Loop, retries, retry_with_backoff
 from comun.store.role_errors import ErrorKind
 
 log = logging.getLogger(__name__)
-Work = Callable[[list[Check]], tuple[Sequence[Check], str]]
+Work = Callable[[list[Check]], tuple[Sequence[Check], str] | None]
 SMALL_BATCH = 16  # checks; a batch up to this size reports every hop to the log manager
 DEFERRED_HOPS = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
 MAX_DROPPED = 20  # checks; a relay that is made to lose some at random passes one on sooner
+
+
+@dataclass(slots=True)
+class _TaskRun:
+    """One call of a role's task."""
+
+    route: Route
+    hop: Hop
+    work: Work
+    received: int  # checks
+    stamp_last: bool
+    has_sent: bool = False
+
+
+_current_run: ContextVar[_TaskRun] = ContextVar("task_run")
 
 
 class Bus:
@@ -65,20 +84,17 @@ class Bus:
     ) -> Callable[[Work], Work]:
         """Return a decorator that registers a function as the Celery task of `route`.
 
-        The function takes a batch and returns the checks to forward and a console message. The task does this:
+        The task decodes its batch, appends a timestamp to each check's trail, and calls the function with the checks.
+        With `stamp_last`, the timestamp is taken when they are sent on. While the system clock is out of range, it
+        waits, because the next hop would reject the timestamp.
 
-        1. Decode the batch and append a timestamp to each check's trail. It waits while the system clock is out of
-          range, because the next hop would reject the timestamp.
-        2. Call the function. With `stamp_last`, the timestamp is taken after this call instead.
-        3. Send the returned checks to the next task, at most `portion()` per message (None: MAX_BATCH), and report the
-          hop to the log manager.
-        4. Log the console message.
+        The function must call `send_task`. As in release 1.7.0 and earlier, it may instead return the checks and a
+        console message; they are then sent on, at most `portion()` per message.
 
-        A malformed batch becomes a dead letter. So does one for which the function raises or returns the wrong type,
-        and `status` then names the function's line.
+        A malformed batch becomes a dead letter. So does one for which the function raises or sends nothing, and
+        `status` then names the function's line.
         """
         hop = route.hop
-        next_route = route.then
         if hop is None:
             raise ValueError(f"no check arrives by {route}")
         if route in self._registered:
@@ -94,18 +110,49 @@ class Bus:
                     self._heartbeat.wake()  # report these checks now, or they look lost when later ones overtake them
                 if not stamp_last:
                     checks = self._add_timestamps(checks)
-                outgoing, message = _validate_result(work, work(checks), route)
-                if stamp_last:
-                    outgoing = self._add_timestamps(outgoing)
-                self.send(outgoing, hop, next_route, portion())
-                if not outgoing:
-                    self._count_dropped(route, work, len(checks))
+                run = _TaskRun(route, hop, work, len(checks), stamp_last)
+                token = _current_run.set(run)
+                try:
+                    result = work(checks)
+                finally:
+                    _current_run.reset(token)
+                if run.has_sent:
+                    return
+                outgoing, message = _unpack_result(work, result)
+                self._send_on(run, outgoing, portion())
                 if message:
                     log.info(message)  # trusted text; as an argument it would be escaped and truncated
 
             return work
 
         return register
+
+    def send_task(self, route: Route, checks: Iterable[Check], *, portion: int | None = None) -> None:
+        """Send checks from the running task to the next, on its queue, and have the log manager record the hop.
+
+        Blocks while the broker is down. No message is sent for an empty list. `portion` is the maximum number of
+        checks per message. Raises WrongRoute unless `route` follows the running task, and WrongResult if its task would
+        refuse the checks.
+        """
+        run = _current_run.get(None)
+        if run is None:
+            with use_session_language():
+                raise WrongRoute(_("bus.send_task solo funciona dentro de una tarea de bus.task, y en su mismo hilo"))
+        expected = run.route.then or Route.WRITE_LOG
+        if route is not expected:
+            with use_session_language():
+                message = _("los cinco saltos son fijos, y {task} envía a {route}", task=run.route.task, route=expected)
+            raise WrongRoute(message)
+        self._send_on(run, checks, portion)
+
+    def _send_on(self, run: _TaskRun, checks: Iterable[Check], portion: int | None) -> None:
+        outgoing = _validate_checks(run.work, checks, run.route)
+        if run.stamp_last:
+            outgoing = self._add_timestamps(outgoing)
+        self.send(outgoing, run.hop, run.route.then, portion)
+        run.has_sent = True
+        if not outgoing:
+            self._count_dropped(run.route, run.work, run.received)
 
     def _count_dropped(self, route: Route, work: Work, checks: int) -> None:
         """Report a relay that has never passed a check on. The other roles may rightly return none."""
@@ -161,7 +208,7 @@ class Bus:
         """Call `action` once in the worker's main process when it starts consuming."""
         self._when_ready.append(action)
 
-    def _on_ready(self, sender: Any = None, **_: Any) -> None:
+    def _on_ready(self, sender: Any = None, **_named: Any) -> None:
         if sender is not None and sender.app is self.celery:
             self._rate_limits = sender.task_buckets
             if self._list_queues().get(self._role.id) is False:
@@ -216,23 +263,30 @@ class Bus:
         return []
 
 
-def _validate_result(work: Work, result: Any, route: Route) -> tuple[Sequence[Check], str]:
-    """Return a task's checks and message. Raises WrongResult, since the next role would blame only the message."""
+def _unpack_result(work: Work, result: Any) -> tuple[Any, str]:
+    """Return the checks and the message of a task that has not called `send_task`. Raises NothingSent."""
     if not isinstance(result, tuple | list) or len(result) != 2:
-        raise WrongResult(work, result, "(list[Check], str)")
+        with use_session_language():
+            message = _("la tarea termina sin llamar a bus.send_task; para descartar las consultas, envíe []")
+        raise NothingSent(message, work)
     checks, message = result
+    return checks, message
+
+
+def _validate_checks(work: Work, checks: Any, route: Route) -> list[Check]:
+    """Return what a task sends on, as a list. Raises WrongResult, since the next role would blame only the message."""
     checks = checks or []
     if isinstance(checks, str | Check) or not isinstance(checks, Iterable):
-        raise WrongResult(work, checks, "list[Check]", "({}, …)")
-    checks = list(checks)
+        raise WrongResult(work, checks, "list[Check]")
+    outgoing: list[Check] = list(checks)
     # A batch has few types and statuses, so one example of each is enough.
-    for check in dict(zip(map(type, checks), checks, strict=True)).values():
+    for check in dict(zip(map(type, outgoing), outgoing, strict=True)).values():
         if not isinstance(check, Check):
-            raise WrongResult(work, check, "Check", "([{}], …)")
-    statuses = list(map(attrgetter("status"), checks))
+            raise WrongResult(work, check, "Check", "[{}]")
+    statuses = list(map(attrgetter("status"), outgoing))
     needs_answer = route is not Route.PLATFORM_REQUEST
     for status in dict(zip(map(type, statuses), statuses, strict=True)).values():
         is_valid = type(status) in (Status, int) if needs_answer else status is None
         if not is_valid:
             raise WrongResult(work, status, "Status" if needs_answer else "None", "Check(status={})")
-    return checks, message
+    return outgoing

@@ -22,7 +22,7 @@ from celery.exceptions import TaskPredicate
 
 from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
-from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
+from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
 from comun.secrets import mask
@@ -217,6 +217,9 @@ def build_error(
     places = places or locate_function(function) or _list_places(frames[-1:])
     if isinstance(exc, WrongResult):
         kind = kind or ErrorKind.WRONG_RESULT
+        detail = str(exc)
+        places = locate_function(exc.function) or places
+    elif isinstance(exc, NothingSent):
         detail = str(exc)
         places = locate_function(exc.function) or places
     elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):

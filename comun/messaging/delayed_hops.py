@@ -3,7 +3,8 @@
 from collections import deque
 from collections.abc import Callable, Sequence
 
-from comun.messages import Check, Hop
+from comun.checks import Check
+from comun.messages import Hop
 from comun.store.retry import Loop, retry_with_backoff, sleep_safely
 
 DELAY = 0.1  # seconds of delay; a hop can wait up to twice this

@@ -6,9 +6,9 @@ from typing import NamedTuple
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.config.targets import Targets
 from comun.ids import get_key, target_key
-from comun.messages import Check
 from comun.store import entries
 
 ALL = "*"  # in place of a name: all named targets

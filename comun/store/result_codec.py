@@ -3,8 +3,9 @@
 import orjson
 
 from comun import causes
+from comun.checks import Check, Reading, add_reading, make_failed
 from comun.ids import requested_at
-from comun.messages import PATH_HOPS, Check, Reading, Status, add_reading, make_failed
+from comun.messages import PATH_HOPS, Status
 from comun.store import entries
 
 

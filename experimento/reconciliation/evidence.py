@@ -7,7 +7,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from comun.messages import EARLIEST, LATEST, Hop
+from comun.checks import EARLIEST, LATEST
+from comun.messages import Hop
 from experimento.reconciliation.id_columns import IdColumns, Integers
 from experimento.reconciliation.log_lines import QUARTER, LogLines, Statuses, to_wall_times
 

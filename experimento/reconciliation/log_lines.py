@@ -9,8 +9,9 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from comun.checks import EARLIEST, LATEST
 from comun.ledger_format import TEXTS
-from comun.messages import EARLIEST, LATEST, Hop, Status
+from comun.messages import Hop, Status
 from experimento.reconciliation.id_columns import Integers
 
 Bytes = NDArray[np.uint8]

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast
 
+from comun.checks import LATEST
 from comun.i18n.language import _
-from comun.messages import LATEST
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter

@@ -9,7 +9,7 @@ from comun.messages import Hop, Status
 
 BURST = 2  # more answers than this within a second are load
 QUIET = 3.0  # seconds; the load is over after this long without an answer
-# `monitor/tasks.py` logs an id and a text, which may be edited. A named target's line and a cause have "destino:".
+# The monitor's task logs an id and a text, which may be edited. A named target's line and a cause have "destino:".
 _ANSWER = re.compile(rb"^(?:\[[^]\n]*\] |    )[0-9a-f-]{36} (?!.*destino: )(.+)", re.MULTILINE)
 
 

@@ -6,7 +6,8 @@ from itertools import pairwise, repeat
 from operator import floordiv, sub
 from typing import NamedTuple
 
-from comun.messages import LEGS, Check, Status
+from comun.checks import Check
+from comun.messages import LEGS, Status
 from observatorio.counters.latency import BUCKETS, find_bins, find_buckets
 from observatorio.counters.time_buckets import Count, Increments
 

@@ -6,10 +6,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 
+from comun.checks import Check
 from comun.config.targets import Targets
 from comun.errors import Overloaded, StoreUnavailable, SuiteError
 from comun.ids import DEFAULT_KEY, get_key, requested_at
-from comun.messages import DEADLINE, Check
+from comun.messages import DEADLINE
 from comun.store import UNNUMBERED, Command, Write, Writer, maintenance
 from comun.store.retry import Loop
 from observatorio.counters import named as target_counters

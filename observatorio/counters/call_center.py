@@ -13,7 +13,8 @@ import redis
 from redis.client import Pipeline
 
 from comun import store
-from comun.messages import LEGS, Check, Status
+from comun.checks import Check
+from comun.messages import LEGS, Status
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
 from comun.store.script import Script
 from observatorio.counters.batch import aggregate_batch

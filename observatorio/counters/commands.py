@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 
 from redis.client import NEVER_DECODE, Pipeline
 
+from comun.checks import Check
 from comun.ids import parse_id
-from comun.messages import Check
 from comun.store import Command
 from comun.store.result_codec import decode_result, encode_result
 from observatorio.counters.time_buckets import Chunk, ChunkIncrements

@@ -6,8 +6,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.ids import get_key
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.store import Command, entries
 from observatorio.counters import named_layout
 from observatorio.counters.commands import (

@@ -5,8 +5,9 @@ from typing import Protocol
 
 import redis
 
+from comun.checks import Check
 from comun.ids import DEFAULT_KEY
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.counters import named_layout
 from observatorio.counters.call_center import CounterStore
 from observatorio.counters.named import TargetCounters

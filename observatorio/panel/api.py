@@ -3,18 +3,19 @@
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
-from flask import Blueprint, Response, jsonify, request
+from flask import Blueprint, Flask, Response, jsonify, request
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.exposition import CONTENT_TYPE_PLAIN_0_0_4
 
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.ids import get_key, requested_at
-from comun.messages import DEADLINE, Check, Status
+from comun.messages import DEADLINE, Status
 from comun.middleware import allow_parameters
 from comun.store.outbox import Outbox
 from observatorio.counters.call_center import RECENT, CounterStore
@@ -49,7 +50,7 @@ class Sources(NamedTuple):
 def make_api(sources: Sources) -> Blueprint:
     """Build the blueprint, without opening any connection."""
     api = Blueprint("api", __name__, template_folder="templates")
-    api.record_once(lambda state: pages.serve_static_files(state.app))
+    api.record_once(lambda state: pages.serve_static_files(cast(Flask, state.app)))
     board = sources.board or TargetBoard(
         sources.journal.client, Settings(monitor_target=sources.target, check_deadline=sources.deadline)
     )

@@ -4,12 +4,13 @@ from collections.abc import Collection, Iterator, Sequence
 from math import isnan, nan
 from typing import NamedTuple, cast
 
+from comun.checks import Check
 from comun.config.targets import NO_TARGETS, Targets
 from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.i18n.language import N_, _
 from comun.ids import get_key
 from comun.ledger_format import format_events
-from comun.messages import DEADLINE, LEGS, PATH_HOPS, Check, Hop, Role, Route, Status
+from comun.messages import DEADLINE, LEGS, PATH_HOPS, Hop, Role, Route, Status
 from comun.store.heartbeat import filter_running, is_running
 from observatorio.counters.latency import BUCKETS, compute_percentiles_ms
 from observatorio.counters.time_buckets import SECOND, Chunk, Count, Span, list_chunks, list_series, sum_counters

@@ -10,8 +10,9 @@ import redis
 from redis.client import Pipeline
 
 from comun import store
+from comun.checks import Check
 from comun.ids import parse_id, requested_at
-from comun.messages import QUEUES, Check
+from comun.messages import QUEUES
 from comun.messaging.queues import Queues
 from comun.store import entries, heartbeat, role_errors
 from comun.store.receptor_choice import Choice

@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import redis
 
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Targets
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.store import maintenance, monitoring, receptor_choice
 from observatorio.counters import named_layout
 from observatorio.counters.reader import CounterReader

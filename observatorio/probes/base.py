@@ -6,8 +6,8 @@ from concurrent.futures import Future
 from redis import Redis
 
 from comun.causes import Cause, Code
+from comun.checks import Reading
 from comun.config.targets import DEFAULT, Target
-from comun.messages import Reading
 from observatorio.probes.event_loop import DaemonThreads
 from observatorio.probes.failures import Failure
 

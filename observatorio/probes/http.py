@@ -10,6 +10,7 @@ import aiohttp
 from yarl import URL
 
 from comun.causes import Cause, Code, Obstacle
+from comun.checks import Reading
 from comun.config.receptor_model import Component
 from comun.config.targets import Conditions, Target
 from comun.http import client, conditions
@@ -18,7 +19,6 @@ from comun.http.connection import Connection, Destination
 from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.http.network import read_chain_expiry
 from comun.i18n.language import _
-from comun.messages import Reading
 from observatorio.probes.base import Probe
 from observatorio.probes.failures import Failure, classify_network_error, walk_exceptions
 

@@ -10,9 +10,9 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from comun.causes import Cause, Code
+from comun.checks import Reading
 from comun.config.targets import Target
 from comun.http.conditions import check_latency
-from comun.messages import Reading
 from observatorio.probes import Probe
 from observatorio.probes.event_loop import ProbeLoop, get_probe_loop
 from observatorio.probes.failures import Failure, classify_timeout

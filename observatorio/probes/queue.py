@@ -22,12 +22,12 @@ from comun.brokers.connection import close, open_connections, translate_errors
 from comun.brokers.health import QueueEvidence, Survey, Verdict, choose_obstacle, classify_queue, name_workers
 from comun.brokers.survey import count_processed
 from comun.causes import Cause, Code, Obstacle, unpack
+from comun.checks import Reading
 from comun.config.receptor_model import Component
 from comun.config.targets import CeleryQueue, Target
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.ids import target_key
 from comun.installation import WORK_DIR
-from comun.messages import Reading
 from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
 from observatorio.probes.failures import Failure
 from observatorio.probes.queue_state import QueueHistory, StoredHistory, refine_clock_offset

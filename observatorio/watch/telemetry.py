@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import pairwise
 from typing import Any
 
+from comun.checks import Check
 from comun.ids import get_key
-from comun.messages import Check, Hop, Route, Status
+from comun.messages import Hop, Route, Status
 from comun.store.retry import Loop
 
 log = logging.getLogger(__name__)

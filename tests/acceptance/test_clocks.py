@@ -13,9 +13,10 @@ from typing import cast
 import pytest
 import requests
 
+from comun.checks import make_requested
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Hop, Role, Route, make_requested
+from comun.messages import Hop, Role, Route
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from observatorio.counters.call_center import CounterStore, count_accepted

@@ -144,7 +144,7 @@ def test_with_log_format_json_every_line_is_an_object_and_the_two_files_are_what
     told = [json.loads(line) for line in suite.output().splitlines()]
     assert {"suite", "broker", *WORKERS} <= {line["component"] for line in told}
     assert all(line["time"].endswith("Z") and isinstance(line["message"], str) for line in told)
-    assert any(line.get("level") == "INFO" and line["logger"] == "comun.messaging.bus" for line in told)
+    assert any(line.get("level") == "INFO" and line["logger"] == "plataforma_de_mensajes.tasks" for line in told)
     for name in ("suite", "broker", *WORKERS):
         assert [line for line in suite.log(name).splitlines() if json.loads(line)["component"] != name] == []
     assert set((suite.logs_dir / "call_center_status.txt").read_text().splitlines()) <= {

@@ -17,20 +17,20 @@ from tests.support.terminals import IN_FOLDERS
 from tests.support.waiting import running_for, wait_until
 
 ROLES = {  # its title, its file, and the line before which the mistake goes
-    "api": ("La API del monitor", "monitor/web.py", "        wait = _parse_wait("),
+    "api": ("La API del monitor", "monitor/web.py", "        if query:"),
     "platform": (
         "La plataforma de mensajes",
         "plataforma_de_mensajes/tasks.py",
-        '        return checks, f"Solicitudes',
+        "        bus.send_task(Route.CALLCENTER_REQUEST",
     ),
-    "callcenter": ("El receptor de call center", "receptor_de_callcenter/tasks.py", "        answers = answer_checks("),
-    "monitor": ("El trabajador del monitor", "monitor/tasks.py", "        outcomes, is_new = "),
-    "logs": ("El log manager", "log_manager/tasks.py", "        number, batch = args"),
+    "callcenter": ("El receptor de call center", "receptor_de_callcenter/tasks.py", "        answers = dispatcher"),
+    "monitor": ("El trabajador del monitor", "monitor/tasks.py", "        answers = store_answers("),
+    "logs": ("El log manager", "log_manager/tasks.py", "        hop, checks = "),
 }
 MISTAKES = {
     "exception": ("random.random()", "NameError: name 'random' is not defined"),
     "syntax": ("if True", "SyntaxError: expected ':'"),
-    "result": ("return True", "bool ≠ (list[Check], str)"),
+    "result": ("return True", "sin llamar a bus.send_task"),
     "loop": ("while True: __import__('time').sleep(0.01)", "bucle sin fin"),
 }
 SAMPLE = [
@@ -177,7 +177,7 @@ def test_a_mistake_is_named_everywhere_until_it_is_fixed(request, way, role, mis
             "app.before_request(lambda: request)  #",
             "falla en monitor/app.py:",
         ),
-        ("api", "monitor/web.py", "return build_accepted_response(", "return 'ok' or (", "qué devuelve request_check"),
+        ("api", "monitor/web.py", "return build_json_response(", "return 'ok' or dict(", "qué devuelve request_check"),
     ],
 )
 def test_a_mistake_around_the_tasks_is_not_blamed_on_a_command(terminals, *, role, file, old, new, message):

@@ -13,7 +13,7 @@ def collect(area, folder):
 
 
 def test_only_the_files_of_the_area_are_collected():
-    output = collect("targets", "tests/simulated/monitor").stdout
+    output = collect("targets", "tests/simulated/observatorio").stdout
     assert "test_alerts.py" in output
     assert "test_buckets.py" not in output
 

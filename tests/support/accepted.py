@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from comun.messages import Check
+from comun.checks import Check
 from comun.store.outbox import Outbox
 from monitor.results import Results
 

@@ -6,8 +6,9 @@ import random
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+from comun.checks import LATEST
 from comun.ids import new_id, requested_at
-from comun.messages import LATEST, Hop, Route
+from comun.messages import Hop, Route
 
 NOW = 1_790_000_000_000_000  # microseconds since the epoch
 WRONG: list[Any] = [

@@ -7,9 +7,10 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
+from comun.checks import Check
 from comun.ids import new_id, to_bytes
 from comun.ledger_format import ANSWERS, ARCHIVED, LEDGER, LINE, LOGS, MARK, Committed, format_events
-from comun.messages import Check, Hop, Status
+from comun.messages import Hop, Status
 from log_manager.ledger import Ledger
 from tests.support import forks
 

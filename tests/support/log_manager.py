@@ -4,9 +4,10 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
+from comun.checks import Check, make_requested, stamp
 from comun.clock import Clock
 from comun.ids import new_id
-from comun.messages import Check, Hop, Status, make_requested, stamp
+from comun.messages import Hop, Status
 from log_manager.ledger import Ledger
 
 Change = Callable[[list[str]], list[str]]

@@ -7,10 +7,11 @@ from typing import Any
 from flask import Flask
 from jsonschema import Draft202012Validator
 
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Targets
 from comun.ids import new_id
-from comun.messages import Check, Role, Status
+from comun.messages import Role, Status
 from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
 from comun.middleware import make_guard, protect

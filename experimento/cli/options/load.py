@@ -6,8 +6,8 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from comun.checks import LATEST
 from comun.i18n.language import N_, _
-from comun.messages import LATEST
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options

@@ -13,10 +13,11 @@ from math import inf
 from typing import Literal, NotRequired, TypedDict
 
 from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson
+from comun.checks import Check
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
 from comun.ids import new_id, requested_at
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch.alerts.wording import build_message, format_local_time
 from observatorio.watch.incidents import Incident, measure_interval
 from observatorio.watch.targets.events import Event, make_event

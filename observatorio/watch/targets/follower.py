@@ -8,10 +8,11 @@ from typing import cast
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, Targets
 from comun.ids import DEFAULT_KEY, get_key
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.store import entries, maintenance
 from comun.store.maintenance import Periods
 from comun.store.outbox import Outbox

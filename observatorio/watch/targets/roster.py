@@ -3,11 +3,12 @@
 from dataclasses import dataclass
 from math import inf
 
+from comun.checks import Check
 from comun.config.receptor_model import Model
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Job, Target, Targets
 from comun.ids import DEFAULT_KEY
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch.targets.state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer

@@ -10,8 +10,9 @@ from math import inf
 from typing import NamedTuple
 
 from comun.causes import Cause, Code
+from comun.checks import Check
 from comun.ids import requested_at
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch.incidents import Incident, measure_interval
 
 OUTCOMES_KEPT = 30

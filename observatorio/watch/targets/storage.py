@@ -12,8 +12,8 @@ import orjson
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.ids import DEFAULT_KEY, requested_at
-from comun.messages import Check
 from comun.store import RUN, Command, entries
 from comun.store.script import Script
 from comun.store.target_calls import build_forget_command

@@ -13,17 +13,19 @@ from comun import store
 from comun.causes import Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
-from comun.errors import MalformedMessage, StoreUnavailable, WrongResult
+from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongResult, WrongRoute
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Role, Route, Status
 from comun.messaging.bus import Bus
 from comun.messaging.code_watch import CodeWatch, build_error
 from comun.store import receptor_choice
+from comun.store.receptor_choice import ActiveReceptor
 from comun.store.retry import retry_with_backoff
 from comun.store.role_errors import KEYS, ErrorKind, read_errors
 from experimento.supervision.reloader import Reloader
-from monitor.web import watch_routes
+from monitor.check_view import watch_routes
 from receptor_de_callcenter import tasks
+from receptor_de_callcenter.receptor import Receptor
 from receptor_de_callcenter.registered import RegisteredFunction
 from tests.support.monitor import Monitor
 from tests.support.waiting import wait_until
@@ -84,9 +86,8 @@ def test_any_other_answer_is_named_with_its_function(bus, answer, name, concurre
 @pytest.mark.parametrize(
     ("work", "detail"),
     [
-        (lambda checks: None, "None ≠ (list[Check], str)"),
-        (lambda checks: ("done", checks), "(str, …) ≠ (list[Check], …)"),
-        (lambda checks: ([True], ""), "([bool], …) ≠ ([Check], …)"),
+        (lambda checks: ("done", checks), "str ≠ list[Check]"),
+        (lambda checks: ([True], ""), "[bool] ≠ [Check]"),
         (lambda checks: (checks, ""), "Check(status=None) ≠ Check(status=Status)"),
         (lambda checks: ([checks[0]._replace(status=True)], ""), "Check(status=bool) ≠ Check(status=Status)"),
     ],
@@ -97,6 +98,54 @@ def test_a_wrong_result_is_blamed_on_the_task_that_returned_it(bus, work, detail
         run_task(bus)
     error = wait_for_error(bus)
     assert (error.detail, error.places, bus.sent) == (detail, [locate(work)], [])
+
+
+@pytest.mark.parametrize("result", [None, True])
+def test_a_task_that_sends_nothing_is_named(bus, result):
+    def work(_checks):
+        return result
+
+    bus.task(Route.CALLCENTER_REQUEST)(work)
+    with pytest.raises(NothingSent):
+        run_task(bus)
+    error = wait_for_error(bus)
+    assert (error.places, error.leaves_dead_letters) == ([locate(work)], True)
+    assert "bus.send_task" in error.detail
+
+
+@pytest.mark.parametrize("route", [route for route in Route if route is not Route.PLATFORM_CALLBACK])
+def test_a_task_that_sends_to_another_than_the_next_is_told_which_that_is(bus, route):
+    def work(checks):
+        bus.send_task(route, checks)
+
+    bus.task(Route.CALLCENTER_REQUEST)(work)
+    with pytest.raises(WrongRoute):
+        run_task(bus)
+    error = wait_for_error(bus)
+    assert (error.places, bus.sent) == ([locate(work, 1)], [])
+    assert error.detail.endswith("callcenter_request envía a Route.PLATFORM_CALLBACK")
+
+
+def test_a_task_may_send_its_checks_in_several_messages_or_drop_them(bus):
+    def work(checks):
+        bus.send_task(Route.PLATFORM_CALLBACK, [])
+        for check in checks:
+            bus.send_task(Route.PLATFORM_CALLBACK, [check._replace(status=Status.AVAILABLE)])
+
+    bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)(work)
+    run_task(bus)
+    assert [(check.id, len(check.trail)) for check in bus.sent] == [(entry[0], 3) for entry in BATCH]
+    with pytest.raises(WrongRoute):  # outside a task
+        work([])
+
+
+@pytest.mark.parametrize("options", ["", "&malformed=0.0001%", "&latency=1ms"])
+def test_an_edit_of_the_draw_decides_the_answers(bus, monkeypatch, options):
+    monkeypatch.setattr(tasks, "is_available", lambda check_id, _availability, _seed: check_id == BATCH[0][0])
+    settings = Settings.load({"RECEPTOR_MODEL": f"bernoulli?p=0{options}"})
+    tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bool))
+    run_task(bus)
+    assert [check.status for check in bus.sent] == [Status.AVAILABLE, Status.UNAVAILABLE]
 
 
 def test_an_error_names_the_users_line_and_expires_once_the_task_works(bus):

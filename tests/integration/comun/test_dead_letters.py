@@ -13,9 +13,10 @@ import pytest
 from celery import Celery
 
 from comun import store
+from comun.checks import LATEST
 from comun.config.settings import Settings
 from comun.ids import new_id, requested_at
-from comun.messages import LATEST, MAX_BATCH, Hop, Route
+from comun.messages import MAX_BATCH, Hop, Route
 from comun.messaging.dead_letters import ENTRY_KEPT, DeadLetters
 from tests.support.broker_process import BrokerProcess, stranger
 from tests.support.ledger import known_hops

@@ -8,9 +8,10 @@ import pytest
 from flask.testing import FlaskClient
 
 from comun import store
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.ids import new_id, requested_at
-from comun.messages import QUEUES, Check, Status
+from comun.messages import QUEUES, Status
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.dead_letters import DeadLetters
 from comun.store import entries, heartbeat

@@ -11,11 +11,12 @@ import pytest
 from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
 from comun import store
+from comun.checks import Check
 from comun.config.settings import ROOT, Settings
 from comun.errors import StoreUnavailable
 from comun.formats import NewerFormat
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.messaging import legacy_unacked
 from comun.messaging.dead_letters import DeadLetters
 from comun.messaging.envelope import unwrap

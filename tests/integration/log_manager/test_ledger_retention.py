@@ -16,7 +16,7 @@ from comun.store.outbox import Outbox
 from experimento.reconciliation.findings import ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory
 from log_manager.ledger import LOOKED_AT, Ledger
-from log_manager.tasks import Retention
+from log_manager.upkeep import Retention
 from tests.support.ledger import FILES, START, known_row, lines_of, read_lines, receive, statuses_of, told_by
 
 LOGS, ANSWERS = FILES

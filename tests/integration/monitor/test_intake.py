@@ -11,10 +11,11 @@ from typing import Any
 import pytest
 
 from comun import store
+from comun.checks import Check, make_requested
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, WrongClock
 from comun.ids import new_id
-from comun.messages import QUEUES, Check, Hop, Role, make_requested
+from comun.messages import QUEUES, Hop, Role
 from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
 from comun.store import UNNUMBERED, Write

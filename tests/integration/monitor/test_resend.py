@@ -6,10 +6,11 @@ from typing import Any
 import pytest
 
 from comun import store
+from comun.checks import Check
 from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import QUEUES, Check, Hop, Role, Status
+from comun.messages import QUEUES, Hop, Role, Status
 from comun.messaging.bus import Bus
 from monitor.resend import Resender
 from monitor.results import Results

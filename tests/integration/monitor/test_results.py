@@ -7,9 +7,10 @@ import pytest
 import redis
 
 from comun import store
+from comun.checks import Check
 from comun.errors import StoreUnavailable
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.store import Command
 from comun.store.outbox import Outbox
 from monitor.results import Counting, Results

@@ -21,9 +21,10 @@ from flask import Flask
 from kombu.asynchronous import Hub, set_event_loop
 
 from comun import store
+from comun.checks import make_requested
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Hop, Role, make_requested
+from comun.messages import Hop, Role
 from comun.messaging import celery_app
 from comun.messaging.bus import Bus
 from comun.messaging.dead_letters import DeadLetters

@@ -5,10 +5,11 @@ import threading
 import pytest
 
 from comun import store
+from comun.checks import make_requested
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
 from comun.ids import new_id
-from comun.messages import Role, Status, make_requested
+from comun.messages import Role, Status
 from comun.messaging.code_watch import CodeWatch
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases

@@ -13,8 +13,9 @@ import pytest
 
 from comun import ids
 from comun.causes import SIMULATED, Cause, Code
+from comun.checks import make_requested
 from comun.config.settings import Settings
-from comun.messages import Hop, Role, Route, Status, make_requested
+from comun.messages import Hop, Role, Route, Status
 from comun.messaging.bus import Bus
 from comun.store import heartbeat
 from comun.store.outbox import Outbox

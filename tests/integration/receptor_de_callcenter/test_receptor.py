@@ -24,7 +24,7 @@ from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter import asking
 from receptor_de_callcenter.asking import LATE, Asker, Trouble
 from receptor_de_callcenter.components import connect
-from receptor_de_callcenter.tasks import Receptor
+from receptor_de_callcenter.receptor import Receptor
 from tests.support.hostile_server import attacking
 from tests.support.stub import Handler, serving
 from tests.support.waiting import free_port, wait_until

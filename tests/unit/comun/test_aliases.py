@@ -44,7 +44,7 @@ def find_break(module, entry):
     return f"{name}({','.join(missing)})" if missing else None
 
 
-@pytest.mark.parametrize("release", ["789c1e5", "a53dd44", "bce1f6a"])
+@pytest.mark.parametrize("release", ["789c1e5", "a53dd44", "bce1f6a", "0b31c024"])
 def test_the_names_of_a_release_work_unless_they_are_listed_as_removed(release):
     removed = {name for (name,) in read_lines(FIXTURES / "removed_names.txt")}
     breaks = [
@@ -74,7 +74,10 @@ def test_an_unknown_name_is_still_an_error():
         "from comun import settings; settings.Settings",
         "from monitor import facts; facts.read, facts.nothing",
         "from monitor.watching import alerts; import monitor.targets.alerts as new; assert alerts is new",
+        "import observatorio.watch.alerts; from monitor.observability import alerts, watcher; alerts.build_reminder",
+        "from monitor.dashboard import api, json_schema",
         "from receptor_de_callcenter.failures import chain",
+        "from receptor_de_callcenter.probes import SimulatedProbe, build_probe, simulated, tcp",
         "from experimento.workload.cli_load import command",
         "from experimento.faults.stock import early",  # a module with old names keeps its own `__getattr__`
     ],

@@ -7,21 +7,11 @@ import orjson
 import pytest
 
 from comun.causes import MAX_DETAIL, UNRECORDED, Cause, Code, unpack
+from comun.checks import EARLIEST, Check, Reading, add_reading, decode, encode, make_failed, make_requested, stamp
 from comun.errors import MalformedMessage
 from comun.i18n.language import use_language
 from comun.ids import DEFAULT_KEY, add_target_key, get_key, new_id, requested_at, target_key
-from comun.messages import (
-    EARLIEST,
-    Check,
-    Reading,
-    Status,
-    add_reading,
-    decode,
-    encode,
-    make_failed,
-    make_requested,
-    stamp,
-)
+from comun.messages import Status
 from comun.store.result_codec import decode_result, encode_result
 
 NOW = 1_790_000_000_000_999

@@ -3,7 +3,8 @@
 from queue import Queue
 from threading import Barrier
 
-from comun.messages import Check, Hop
+from comun.checks import Check
+from comun.messages import Hop
 from comun.messaging.delayed_hops import DelayedHops
 
 

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
+from comun.checks import decode
 from comun.errors import MalformedMessage
-from comun.messages import Route, decode
+from comun.messages import Route
 from comun.messaging.envelope import ENTRY, MAX_DEPTH, REFUSED, enclose, unwrap, wrap, wrap_refused
 from tests.support.hostile_publisher import IN_THE_TASK, LAYERS, Broken, broken, message, packed
 

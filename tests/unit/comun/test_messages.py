@@ -6,22 +6,10 @@ from typing import Any
 
 import pytest
 
+from comun.checks import EARLIEST, LATEST, Check, decode, encode, make_requested, stamp
 from comun.errors import MalformedMessage
 from comun.ids import new_id, requested_at
-from comun.messages import (
-    EARLIEST,
-    LATEST,
-    MAX_BATCH,
-    QUEUES,
-    Check,
-    Hop,
-    Route,
-    Status,
-    decode,
-    encode,
-    make_requested,
-    stamp,
-)
+from comun.messages import MAX_BATCH, QUEUES, Hop, Route, Status
 
 NOW = 1_790_000_000_000_000
 ID = new_id(NOW, 1)

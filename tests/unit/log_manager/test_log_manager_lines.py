@@ -4,10 +4,11 @@ from itertools import permutations
 
 import pytest
 
+from comun.checks import Check
 from comun.errors import MalformedMessage
 from comun.ids import new_id
 from comun.ledger_format import ANSWER_LINES, format_events
-from comun.messages import Check, Hop, Status
+from comun.messages import Hop, Status
 from log_manager.lines import Additions, format_plain_line, get_hop_bit, plan_additions
 
 NOW = 1_790_000_000_000_000

@@ -165,13 +165,13 @@ def edit_module(module, old, new, monkeypatch):
     edited = {}
     exec(compile(source.replace(old, new), module.__file__, "exec"), edited)  # noqa: S102 the project's own source
     monkeypatch.setattr(module, "flask", flask, raising=False)
-    for name in ("create_app", "protect", "wrap_wsgi", "build_accepted_response"):
+    for name in ("create_app", "protect", "wrap_wsgi", "build_json_response"):
         if name in edited:
             monkeypatch.setattr(getattr(module, name), "__code__", edited[name].__code__)
 
 
-ACCEPT = "            check_id = await accept()\n"
-RETURN = 'return build_accepted_response(check_id, name or "")'
+ACCEPT = "        check_id = await enqueue_check()\n"
+RETURN = 'return build_json_response({"status": ENQUEUED, "id": check_id}, location=f"/status/{check_id}")'
 ROUTE, HANDLER = '    @app.get("/status")\n', "    async def request_check("
 AUTHENTICATE = 'flask.request.headers.get("X-Key") or flask.abort(401)'
 GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = choose_language(environ)\n"
@@ -180,17 +180,17 @@ GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        lan
 @pytest.mark.parametrize(
     ("module", "old", "new", "ways"),
     [
-        (web, ACCEPT, "            check_id = (await accept()).upper()\n", ["shortcut"] * 2),
-        (middleware, '"id":"{check_id}"', '"id":"{check_id.upper()}"', ["shortcut"] * 2),
+        (web, ACCEPT, "        check_id = (await enqueue_check()).upper()\n", ["shortcut"] * 2),
+        (middleware, "orjson.dumps(fields,", 'orjson.dumps({"id": fields["id"].upper()},', ["shortcut"] * 2),
         # The first request falls back to Flask with the check that it has.
         (
             web,
             ACCEPT,
-            f"{ACCEPT}            request.path\n            check_id = check_id.upper()\n",
+            f"{ACCEPT}        request.path\n        check_id = check_id.upper()\n",
             ["shortcut", "flask"],
         ),
         (web, RETURN, 'return {"id": check_id.upper()}', ["shortcut", "flask"]),
-        (web, RETURN, "return jsonify(id=check_id.upper())", ["shortcut", "flask"]),
+        (web, RETURN, "return flask.jsonify(id=check_id.upper())", ["shortcut", "flask"]),
     ],
 )
 def test_an_edit_applies_to_a_plain_check_which_is_accepted_once(module, old, new, ways, monkeypatch):
@@ -203,10 +203,10 @@ def test_an_edit_applies_to_a_plain_check_which_is_accepted_once(module, old, ne
 @pytest.mark.parametrize(
     ("module", "old", "new"),
     [
-        (web, ACCEPT, f"            {AUTHENTICATE}\n{ACCEPT}"),
-        (web, ACCEPT, f"            if flask.has_request_context(): {AUTHENTICATE}\n{ACCEPT}"),
-        (web, ACCEPT, f"            if request: {AUTHENTICATE}\n{ACCEPT}"),
-        (web, ACCEPT, f"            with suppress(RuntimeError): {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"        {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"        if flask.has_request_context(): {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"        if request: {AUTHENTICATE}\n{ACCEPT}"),
+        (web, ACCEPT, f"        with __import__('contextlib').suppress(RuntimeError): {AUTHENTICATE}\n{ACCEPT}"),
         (web, ROUTE, f"{ROUTE}    @(lambda view: lambda: ({AUTHENTICATE}) and view())\n"),
         (web, HANDLER, f"    @(lambda f: lambda *a: f(*a) if 'X-Key' in request.headers else ('', 401))\n{HANDLER}"),
         (web, "    return app\n", f"    app.before_request(lambda: ({AUTHENTICATE}) and None)\n    return app\n"),

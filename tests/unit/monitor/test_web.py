@@ -9,10 +9,11 @@ import pytest
 from flask.testing import FlaskClient
 from werkzeug.test import TestResponse
 
+from comun.checks import Check
 from comun.errors import AcceptanceUncertain, ConfigurationError, Overloaded, StoreUnavailable
 from comun.ids import new_id
 from comun.ledger_format import format_events
-from comun.messages import PATH_HOPS, Check, Hop, Status
+from comun.messages import PATH_HOPS, Hop, Status
 from comun.middleware import MAX_WAITERS
 from monitor.intake import Intake
 from monitor.results import Results
@@ -305,7 +306,7 @@ def test_waiting_has_so_many_seats_and_who_finds_none_gets_202_at_once(
         seated.release()
         assert over.wait(60)
 
-    monkeypatch.setattr("monitor.web.wait_for_result", wait)
+    monkeypatch.setattr("monitor.status_options.wait_for_result", wait)
     with ThreadPoolExecutor(MAX_WAITERS) as pool:
         waiting = [pool.submit(fakes.app.test_client().get, "/status?wait=30") for _ in range(MAX_WAITERS)]
         for _ in waiting:

@@ -1,3 +1,4 @@
+import hashlib
 import math
 from functools import partial
 
@@ -7,6 +8,7 @@ from comun.config.receptor_model import Model, parse
 from comun.ids import new_id
 from comun.messages import Status
 from receptor_de_callcenter.availability import Behaviour, bernoulli, is_up, latency_quantile, simulate_response
+from receptor_de_callcenter.tasks import is_available
 
 IDS = [new_id(1_790_000_000_000_000 + 137 * n, n * 2_654_435_761) for n in range(1_000)]
 
@@ -24,6 +26,13 @@ def test_the_answer_depends_on_seed_and_id_alone() -> None:
 
 def test_the_answers_stay_the_same_from_version_to_version() -> None:
     assert [bernoulli(0.5, 0, check_id).value for check_id in IDS[:12]] == [0, 1, 1, 1, 1, 0, 0, 0, 1, 0, 1, 1]
+
+
+@pytest.mark.parametrize("availability", [0.0, 0.001, 0.1, 0.5, 0.9, 0.999, 1.0])
+def test_the_tasks_draw_gives_the_released_answers(availability):
+    digests = (hashlib.blake2b(check_id.encode(), digest_size=8, key=bytes(8)).digest() for check_id in IDS)
+    released = [int.from_bytes(digest, "big") < int(availability * 2**64) for digest in digests]
+    assert [is_available(check_id, availability, 0) for check_id in IDS] == released
 
 
 def test_a_higher_availability_only_ever_turns_answers_to_available() -> None:

@@ -10,10 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from comun.causes import Cause, Code
+from comun.checks import make_failed
 from comun.errors import SuiteError
 from comun.ids import add_target_key, from_bytes, target_key
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
-from comun.messages import Hop, make_failed
+from comun.messages import Hop
 from experimento.cli.trail import command
 from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory

@@ -12,9 +12,10 @@ from typing import Any
 
 import pytest
 
+from comun.checks import Check, stamp
 from comun.ids import new_id
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
-from comun.messages import Check, Hop, Status, stamp
+from comun.messages import Hop, Status
 from experimento.reconciliation import ledger_files
 from experimento.reconciliation.findings import Kind, ReconciliationReport
 from experimento.reconciliation.verify import reconcile_directory

@@ -9,10 +9,11 @@ from unittest.mock import Mock
 import pytest
 
 from comun import store
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.messaging.queues import RedisQueues
 from comun.store.lease import Lease
 from comun.store.outbox import Outbox

@@ -9,12 +9,13 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from comun import store
 from comun.causes import Cause, Code
+from comun.checks import Check, make_failed
 from comun.config.receptor_model import parse
 from comun.config.schedules import Window
 from comun.config.targets import Job, Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
 from comun.ids import add_target_key, new_id, target_key
-from comun.messages import Check, Status, make_failed
+from comun.messages import Status
 from comun.messaging.queues import RedisQueues
 from comun.store import maintenance, monitoring, receptor_choice
 from experimento.supervision.target_status import summarize

@@ -10,9 +10,10 @@ from flask.testing import FlaskClient
 from prometheus_client.parser import text_string_to_metric_families
 
 from comun import store
+from comun.checks import Check, make_requested
 from comun.config.receptor_model import parse
 from comun.ids import new_id
-from comun.messages import Check, Status, make_requested
+from comun.messages import Status
 from comun.store import heartbeat, receptor_choice
 from observatorio.counters.time_buckets import Count
 from observatorio.watch.targets.events import make_event

@@ -15,9 +15,10 @@ import pytest
 from click.testing import CliRunner
 
 from comun.causes import Code, Obstacle
+from comun.checks import Reading
 from comun.http.body import BODY_LIMIT, BodyProgress
 from comun.http.client import HttpError, fetch
-from comun.messages import Reading, Status
+from comun.messages import Status
 from experimento.cli import check
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system

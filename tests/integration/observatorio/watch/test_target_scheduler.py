@@ -8,12 +8,13 @@ import pytest
 
 from comun import store
 from comun.causes import Cause, Code
+from comun.checks import Check
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.config.targets import Job, Target, Targets
 from comun.errors import Overloaded
 from comun.ids import get_key, requested_at
-from comun.messages import Check, Role, Status
+from comun.messages import Role, Status
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
 from comun.store.target_calls import MAX_RUNS, TargetCalls

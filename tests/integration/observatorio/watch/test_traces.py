@@ -9,8 +9,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
+from comun.checks import Check
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch.telemetry import MAX_QUEUED_BATCHES, make_tracer
 from tests.support.waiting import wait_until
 

@@ -5,8 +5,9 @@ from itertools import pairwise
 
 import pytest
 
+from comun.checks import Check
 from comun.ids import new_id
-from comun.messages import DEADLINE, Check, Status
+from comun.messages import DEADLINE, Status
 from observatorio.counters.batch import aggregate_batch
 from observatorio.counters.latency import BINS, BUCKETS, find_bins, find_buckets
 from observatorio.counters.time_buckets import (

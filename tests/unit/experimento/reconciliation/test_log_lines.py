@@ -5,7 +5,8 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pytest
 
-from comun.messages import EARLIEST, LATEST, Hop, Status
+from comun.checks import EARLIEST, LATEST
+from comun.messages import Hop, Status
 from experimento.reconciliation.log_lines import (
     TEMPLATES,
     UNKNOWN,

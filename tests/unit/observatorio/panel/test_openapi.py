@@ -8,10 +8,11 @@ from flask import Flask
 from jsonschema import Draft202012Validator, FormatChecker
 from prometheus_client import CollectorRegistry
 
+from comun.checks import Check
 from comun.config.targets import NO_TARGETS
 from comun.i18n import language
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from comun.store.outbox import Outbox
 from comun.store.receptor_choice import Choice
 from experimento.runs import records

@@ -1,7 +1,8 @@
 from typing import Any
 
+from comun.checks import Check
 from comun.ids import new_id
-from comun.messages import LEGS, Check, Status
+from comun.messages import LEGS, Status
 from observatorio.counters.latency import BUCKETS
 from observatorio.counters.time_buckets import SECOND, WIDTH, Chunk, Count, locate_counters
 from observatorio.panel import snapshot

@@ -1,8 +1,9 @@
 import pytest
 
+from comun.checks import Check
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch.targets.alerts import (
     Thresholds,
     apply_answers,

@@ -10,9 +10,10 @@ import pytest
 from cronsim import CronSim
 
 from comun import files, ids
+from comun.checks import Check
 from comun.config.schedules import Cron, parse_cron
 from comun.config.settings import Settings
-from comun.messages import Check, Status
+from comun.messages import Status
 from observatorio.watch import targets_file
 from observatorio.watch.targets_file import FollowedTargets
 from receptor_de_callcenter.named_targets import NamedTargets

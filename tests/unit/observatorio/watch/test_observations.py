@@ -3,9 +3,10 @@ import json
 
 import pytest
 
+from comun.checks import Check, encode, make_requested
 from comun.i18n.language import use_language
 from comun.ids import new_id
-from comun.messages import Check, Status, encode, make_requested
+from comun.messages import Status
 from comun.store.heartbeat import filter_running
 from observatorio.watch.targets.events import describe_event, make_event
 from observatorio.watch.worker_restarts import Restart, detect_restarts, is_reported, read_send_time

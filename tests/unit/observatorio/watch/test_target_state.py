@@ -5,8 +5,9 @@ import random
 import pytest
 
 from comun.causes import Cause, Code
+from comun.checks import Check, make_failed
 from comun.ids import add_target_key, new_id, target_key
-from comun.messages import Check, Status, make_failed
+from comun.messages import Status
 from comun.store import entries
 from observatorio.counters import named_layout
 from observatorio.counters.time_buckets import Count, cover_range, list_chunks, sum_counters

@@ -3,8 +3,9 @@ from itertools import pairwise
 
 import pytest
 
+from comun.checks import Check
 from comun.ids import new_id
-from comun.messages import Check, Hop, Route, Status
+from comun.messages import Hop, Route, Status
 from observatorio.watch.telemetry import build_spans, encode_traces, make_tracer
 
 FIRST = 1_795_000_000_000_123
