@@ -1,4 +1,7 @@
-"""comun/store/README.md lists every key of the store, and the glossary has only terms that the code uses."""
+"""comun/store/README.md lists every key of the store, and the glossary has only terms that the code uses.
+
+The code on the architecture page is that of the project.
+"""
 
 import re
 
@@ -50,3 +53,11 @@ def test_every_word_of_the_glossary_is_used_in_the_code_and_explained_once(code:
     assert words
     assert len(words) == len(set(words))
     assert [word for word in words if not re.search(rf"(?<![a-z]){word.replace(' ', '[ _]')}", code)] == []
+
+
+@pytest.mark.parametrize("page", ["docs/architecture.md", "docs/es/architecture.md"])
+def test_the_hop_that_is_shown_twice_is_real_code(page):
+    plain, ours = re.findall(r"(?s)```python\n(.*?)```", (ROOT / page).read_text())
+    assert plain in (ROOT / "benchmarks/contestants/naive/message_platform.py").read_text()
+    source = (ROOT / "plataforma_de_mensajes/tasks.py").read_text()
+    assert [line for line in ours.splitlines() if line not in source] == []

@@ -13,9 +13,9 @@ PAGES = [
     *sorted((ROOT / "docs").glob("*.md")),
     *sorted((ROOT / "docs" / "es").glob("*.md")),
     *ROOT.glob("README*.md"),
-    *ROOT.glob("SECURITY*.md"),
+    *ROOT.glob(".github/*.md"),
 ]
-PAGES += [ROOT / "CONTRIBUTING.md", ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
+PAGES += [ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
 CODE = (
     "observatorio",
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),

@@ -170,7 +170,7 @@ def test_the_licence_is_the_originals_line_and_grants_nothing() -> None:
 
 
 def test_both_languages_of_the_security_page_have_the_same_parts() -> None:
-    spanish, english = ((ROOT / name).read_text() for name in ("SECURITY.md", "SECURITY.en.md"))
+    spanish, english = ((ROOT / ".github" / name).read_text() for name in ("SECURITY.md", "SECURITY.en.md"))
     assert spanish.count("\n## ") == english.count("\n## ") == 5
     said = re.compile(r"`[^`]+`|\]\((?!SECURITY)[^)]+\)")
     assert said.findall(spanish.replace("docs/es/", "docs/")) == said.findall(english)
