@@ -62,6 +62,19 @@ async def read_output_async(process: asyncio.subprocess.Process) -> bytes:
             await process.wait()
 
 
+def kill_session(leader: int) -> None:
+    """Kill every process group of the session that `leader` started. POSIX only.
+
+    The leader's own group is not enough: in `sh -c "timeout 900 server; true"`, `timeout` starts another.
+    """
+    import psutil  # noqa: PLC0415 see `_kill_tree`
+
+    for pid in psutil.pids():
+        with suppress(ProcessLookupError, PermissionError):
+            if pid and os.getsid(pid) == leader:
+                os.killpg(os.getpgid(pid), signal.SIGKILL)
+
+
 def mask_output(output: str) -> str:
     """Mask a command's output. It inherits variables that no file mentions, so their secrets are masked too."""
     return mask(output, list_secrets(get_user_environment()))
@@ -73,10 +86,11 @@ def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:
 
 
 def _kill_tree(pid: int) -> None:
-    """Kill a process group that `pid` leads with one signal, and otherwise each descendant."""
+    """Kill the session that `pid` leads, and otherwise each descendant."""
     if sys.platform != "win32":
         with suppress(ProcessLookupError, PermissionError):  # it leads no group, or has just exited
             os.killpg(pid, signal.SIGKILL)
+            kill_session(pid)
             return
     import psutil  # noqa: PLC0415 the monitor needs it only when an alert command hangs
 

@@ -7,6 +7,7 @@ import time
 from asyncio.subprocess import Process
 from contextlib import suppress
 
+from comun.shell import kill_session
 from experimento.supervision.console import Console
 from experimento.supervision.forkserver import ForkedProcess, ForkServer
 from experimento.supervision.plan import ChildSpec
@@ -139,6 +140,8 @@ class Child:
         if self._process:
             with suppress(ProcessLookupError, PermissionError):  # macOS returns EPERM for a group of zombies
                 os.killpg(self._process.pid, signal.SIGKILL)
+            if self.spec.is_service:
+                kill_session(self._process.pid)
 
     def _listen(self, output: int) -> None:
         loop = asyncio.get_running_loop()

@@ -10,12 +10,15 @@ from comun import shell
 
 # The grandchild inherits the pipe, so the output ends only when both have ended.
 CHILD = "import time; print(1, flush=True); time.sleep(600)"
-PARENT = f"import subprocess, sys; subprocess.run([sys.executable, '-c', '{CHILD}'])"
+PARENT = f"import subprocess, sys; subprocess.run([sys.executable, '-c', '{CHILD}'], process_group={{group}})"
 
 
+@pytest.mark.parametrize("group", [None, 0])  # `timeout`, for one, starts a process group of its own
 @pytest.mark.parametrize("detached", [False, True])
-def test_ending_a_command_ends_its_descendants(detached):
-    with shell.running_command([sys.executable, "-c", PARENT], detached=detached, stdout=PIPE) as process:
+def test_ending_a_command_ends_its_descendants(detached, group):
+    with shell.running_command(
+        [sys.executable, "-c", PARENT.format(group=group)], detached=detached, stdout=PIPE
+    ) as process:
         assert process.stdout.readline().strip() == b"1"
     assert process.communicate(timeout=30)[0] == b""
     assert process.returncode != 0

@@ -4,6 +4,7 @@ import asyncio
 import errno
 import os
 import signal
+import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
@@ -155,6 +156,19 @@ def test_all_start_and_ctrl_c_ends_them_in_order(stage: Stage) -> None:
     assert [line.split()[0] for line in lines if line.endswith("│ adiós")] == ["api", "platform", "logs", "broker"]
     assert next(line.split()[0] for line in lines if line.endswith("│ hola")) == "broker"
     assert "Deteniendo en orden: API, trabajadores, log manager, broker (" in stage.output()
+
+
+def test_a_services_child_in_another_process_group_ends_with_it(stage: Stage) -> None:
+    pid_file = stage.var_dir / "child.pid"
+    child = "import os, time; os.setpgrp(); print(os.getpid(), flush=True); time.sleep(60)"
+
+    async def meanwhile() -> None:
+        await until(lambda: stage.pid("mine") and pid_file.exists() and pid_file.read_text().endswith("\n"))
+        stage.seen.add(int(pid_file.read_text()))  # `run` checks that it is gone
+        interrupt()
+
+    service = replace(shell("mine", f'"{sys.executable}" -c "{child}" > "{pid_file}"; true'), is_service=True)
+    assert stage.run([service], meanwhile) is Exit.MET
 
 
 def test_nothing_starts_before_the_broker_is_ready(stage: Stage) -> None:
