@@ -11,7 +11,7 @@ import sys
 
 from experimento import environment
 
-environment.enter()  # switches to the Python of venv/, if this one lacks the packages
+environment.enter()  # if venv/ is not activated, this starts the script again with its Python
 
 from experimento.__main__ import run as run_command
 from experimento.cli.availability_test import AvailabilityTest, make_command
@@ -21,7 +21,8 @@ from experimento.runs.records import Record, RequestOutcome
 
 def run_test(test: AvailabilityTest) -> Exit:
     """Load the monitor, print the summary, and return the exit code."""
-    # The load: all the threads start at once. Each request leaves one record.
+    # The load: all the clients start at once, and each calls http://127.0.0.1:5000/status again and again.
+    # Each request leaves one record, with its HTTP status and its duration.
     records = test.send_requests(EXPECTED, format_request_line)
     if records:
         print("\n".join(closing_lines(test.threads, test.requests, records, test.limit)), end="\n\n")

@@ -1,12 +1,13 @@
 """The map of the system: its queues, its tasks, and the texts that they write.
 
-Each `GET /status` starts one *check*: the question "is the call center available?". The check makes five *hops*:
+Each `GET /status` starts one *check*: the question "is the call center available?". Each stop on its way is a *hop*,
+and the log manager writes a line for each of the five:
 
-    monitor ──▶ platform ──▶ call center ──▶ platform ──▶ monitor ──▶ (log manager)
+    1 monitor ──▶ 2 platform ──▶ 3 call center ──▶ 4 platform ──▶ 5 monitor
 
 You can change the constants, the texts and the tasks' names. The rows and the queues are fixed, and the suite refuses
-to start with others. Each class below is a table: an Enum whose members are its rows. `N_` only marks a text that the
-panel translates.
+to start with others. Each class below is a table: an Enum whose members are its rows. `N_("…")` is just its text; the
+mark says that the panel also shows that text in English.
 """
 
 from enum import Enum
@@ -48,7 +49,7 @@ class Hop(HopTable):
         "Mensaje recibido desde el receptor de call center, enviando respuesta al monitor.",
     )
     RECEIVED = 5, "Monitor", N_("Respuesta recibida desde la plataforma de mensajes, Status - {status}")
-    # Only a check that is never answered gets this line.
+    # This is no sixth stop. A check that is never answered gets this line in place of the last ones.
     ABANDONED = 6, "Monitor", "Consulta sin respuesta del receptor de call center, se abandona."
 
 

@@ -1,4 +1,7 @@
-"""The log manager, the only process that writes the two text files. Its task arrives on the queue `logs`."""
+"""The log manager, the only process that writes the two text files. Its task arrives on the queue `logs`.
+
+The files are in the folder where the suite was started, unless LOGS_DIR names another.
+"""
 
 import logging
 from typing import Any
@@ -30,10 +33,15 @@ def write_lines(ledger: Ledger, hop: Hop, checks: list[Check]) -> int:
 def register(bus: Bus, ledger: Ledger, outbox: Outbox, retention: Retention | None = None) -> None:
     """Define the log manager's task. `app.py` calls this when the worker starts."""
 
+    # This is Celery's own decorator. `bus.task` is for the hops of a check, and other programs may send this task too.
     @bus.celery.task(name=Route.WRITE_LOG.task, bind=True, ignore_result=True)  # type: ignore[untyped-decorator]
     @bus.code_watch.watch_task  # if this function fails, `python -m experimento status` shows the line
     def write_log(task: Any, *args: object, **named: object) -> None:
-        """Write what a role has sent as `(hop, checks)`, or a service of yours as `(component, message, date)`."""
+        """Write the lines of a message. It has one of two forms:
+
+        - `(hop, checks)` comes from a role. `bus.send_task` adds the number of the hop that the checks have reached.
+        - `(component, message, date)` comes from a service of yours, and is one line.
+        """
         is_from_a_role = len(args) == 2 and not named
         if not is_from_a_role:
             line = format_plain_line(*args, **named)

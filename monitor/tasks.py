@@ -26,4 +26,6 @@ def register(bus: Bus, results: Results, trace: Trace, targets: Targets = NO_TAR
         answers = store_answers(checks, results, trace)
         bus.send_task(Route.WRITE_LOG, answers)
         if answers:
-            log.info(format_answers(answers, targets))  # "Respuesta recibida …, Status - Disponible :)"
+            # Each line is "<id> Respuesta recibida …, Status - Disponible :)". Under `make run`, the terminal repeats
+            # only lines of that form. Whatever else a worker logs or prints is in `var/logs/`.
+            log.info(format_answers(answers, targets))

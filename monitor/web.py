@@ -29,21 +29,24 @@ def create_app(
     targets: Targets = NO_TARGETS,
     calls: TargetCalls | None = None,
 ) -> Flask:
-    """Build the application. `app.py` calls this. `intake` enqueues the checks; the rest is for the optional routes."""
+    """Build the application. `app.py` calls this.
+
+    `intake` is the object that enqueues checks. A plain `GET /status` needs none of the other arguments.
+    """
     app = Flask(__name__)
     configure_app(app)
     options = StatusOptions(intake, outbox, results, targets, calls)
 
-    # This view gets two arguments from `make_check_view`. It is `async` because one thread serves many clients with it,
-    # so a slow call such as `time.sleep` would hold up all of them.
+    # `make_check_view` passes the view two arguments: the URL's parameters, and the function that enqueues a check.
+    # The view is `async` because one thread serves many clients, so a call such as `time.sleep` would hold up all.
     @app.get("/status")
     @make_check_view(intake)  # put your own decorators above this line
     async def request_check(query: Query, enqueue_check: Accept) -> ResponseReturnValue:
         if query:  # as in `/status?wait=5`, which waits for the result
             return await options.request_check(query, enqueue_check)
 
-        # Send the task `platform_request` to the queue `platform`. The check's id is saved first, in the *outbox*: a
-        # list in Redis from which the monitor sends again whatever gets lost.
+        # This does the job of `celery.send_task("platform_request", queue="platform")`. But it first saves the check's
+        # id in the *outbox*: a list in Redis, from which the monitor sends again whatever gets lost.
         check_id = await enqueue_check()
         return build_json_response({"status": ENQUEUED, "id": check_id}, location=f"/status/{check_id}")
 

@@ -25,15 +25,17 @@ def is_available(check_id: str, availability: float, seed: int) -> bool:
 def register(bus: Bus, receptor: Answerer, named: NamedTargets | None = None, *, concurrency: int = 1) -> None:
     """Define the receptor's task. `app.py` calls this when the worker starts.
 
-    By default, the dispatcher answers with `is_available`. The other arguments let it ask a function of yours, or a
-    real service, instead (docs/extending.md).
+    The dispatcher chooses who answers each check. By default that is `is_available`. The other arguments let it ask a
+    function of yours, or a real service, instead (docs/extending.md).
     """
     dispatcher = Dispatcher(bus, receptor, named, concurrency, is_available)
 
-    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)  # the time in `logs.txt` is that of the answer
+    # With `stamp_last`, this hop's time in `logs.txt` is when the answer leaves, and not when the check arrives.
+    @bus.task(Route.CALLCENTER_REQUEST, stamp_last=True)
     def callcenter_request(checks: list[Check]) -> None:
         """Answer the checks, and send the answers back to the platform, on the queue `platform`."""
-        answers = dispatcher.answer_checks(checks)  # the same checks, each with its `status`
+        # This calls `is_available` once for each check, and returns the same checks with their `status`.
+        answers = dispatcher.answer_checks(checks)
         bus.send_task(Route.PLATFORM_CALLBACK, answers)
         if answers:  # those of a real service are sent later
             log.info(summarize_answers(answers))
