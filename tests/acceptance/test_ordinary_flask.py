@@ -155,7 +155,7 @@ def test_a_hook_that_returns_401_guards_a_plain_check(launch_suite, tmp_path):
 
 
 def test_an_edit_of_the_view_applies_to_a_plain_check(launch_suite, tmp_path):
-    edit = ('(check_id, name or "")', '(check_id)[0], 202, [("X-Path", request.path)]')
+    edit = ('location=f"/status/{check_id}")', 'location="")[0], 202, [("X-Path", request.path)]')
     suite = launch_suite(**edited(tmp_path / "project", replace=edit)).wait_ready()
     response = get(f"{suite.url}/status")
     assert (response.status_code, response.headers["X-Path"]) == (202, "/status")
