@@ -41,6 +41,8 @@ test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo u
 
 tests: test # otherwise make finds the folder, and reports success
 
+# These tests start many processes. More workers are no faster, and starve them (docs/testing.md).
+test-extended: JOBS = 4
 test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
 	@exec $(PYTEST) -m "not slow and not $(QUICK)"
 
