@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple, cast
 from urllib.parse import SplitResult, parse_qsl, unquote_plus, urlsplit
 
 from comun.config import addresses
@@ -146,6 +146,19 @@ def parse(text: str, *, strict: bool = True) -> Model | Component:
         hang=_parse_share(options, "hang", 0.0),
         malformed=_parse_share(options, "malformed", 0.0),
     )
+
+
+def overlay_model(base: Model, change: Model) -> Model:
+    """Return `base` with the options that `change` names, or `change` if `base` cannot have one of them.
+
+    `bernoulli?latency=50ms` over `outages?mtbf=60s` keeps the outages. `bernoulli?p=0` replaces them.
+    """
+    changed_options = dict(_split_query(change.text.partition("?")[2]))
+    if not changed_options.keys() <= {*MODEL_OPTIONS[base.kind], *COMMON_OPTIONS}:
+        return change
+    options = dict(_split_query(base.text.partition("?")[2])) | changed_options
+    query = "&".join(f"{name}={value}" for name, value in options.items())
+    return cast(Model, parse(f"{base.kind}?{query}", strict=False))
 
 
 def compute_batch_limit(model: Model | Component, timeout: float, concurrency: int) -> int | None:

@@ -161,10 +161,13 @@ def decode(text: str | None) -> Choice | None:
     return entries.decode_single(store.RECEPTOR_MODEL, text, _decode_choice)
 
 
-def choose(client: redis.Redis, model: Model | Component, *, configured: str, portion: int | None = None) -> None:
-    """Make `model` the active receptor. Raises StoreUnavailable."""
+def choose(
+    client: redis.Redis, model: Model | Component, *, configured: str, portion: int | None = None, since: float = 0.0
+) -> None:
+    """Make `model` the active receptor. Its schedule starts now, or at `since`. Raises StoreUnavailable."""
+    choice = _make_choice(model, configured, portion, selected=True)
     with store.translate_errors():
-        client.set(store.RECEPTOR_MODEL, _make_choice(model, configured, portion, selected=True).encode())
+        client.set(store.RECEPTOR_MODEL, choice._replace(since=since or choice.since).encode())
 
 
 def forget(client: redis.Redis) -> None:

@@ -126,10 +126,10 @@ def _iter_receptor_faults() -> Iterator[Fault]:
     def fault(name: str, title: str, model: str) -> Fault:
         return Fault(f"receptor-{name}", title, "set_receptor", {"model": model})
 
-    yield fault("slow", _("el receptor tarda 50 ms, 5 s"), "bernoulli?p=0.9&latency=50ms")
-    yield fault("hanging", _("una de cada diez consultas al receptor no contesta, 5 s"), "bernoulli?p=0.9&hang=10%")
+    yield fault("slow", _("el receptor tarda 50 ms, 5 s"), "bernoulli?latency=50ms")
+    yield fault("hanging", _("una de cada diez consultas al receptor no contesta, 5 s"), "bernoulli?hang=10%")
     yield fault("malformed", _("el receptor da respuestas no válidas la mitad de las veces, 5 s"),
-                "bernoulli?p=0.9&malformed=50%")  # fmt: skip
+                "bernoulli?malformed=50%")  # fmt: skip
     yield fault("down", _("el receptor caído, 5 s"), "bernoulli?p=0")
 
 

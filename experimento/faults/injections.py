@@ -15,7 +15,7 @@ from typing import Any
 import psutil
 
 from comun import files, store
-from comun.config.receptor_model import Model, parse
+from comun.config.receptor_model import Model, overlay_model, parse
 from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -148,6 +148,7 @@ def _cut_cable(target: FaultTarget) -> None:
 
 
 def _set_receptor(target: FaultTarget, model: str) -> None:
+    """Give the active simulated receptor the options that `model` names. A real one is replaced by `model`."""
     new_model = parse(model)
     if not isinstance(new_model, Model):
         raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
@@ -156,7 +157,11 @@ def _set_receptor(target: FaultTarget, model: str) -> None:
     with store.translate_errors():
         stored = client.get(store.RECEPTOR_MODEL)
     target.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
-    receptor_choice.choose(client, new_model, configured=before.configured if before else "")
+    since = 0.0
+    if before and before.model and isinstance(active_model := parse(before.model, strict=False), Model):
+        new_model = overlay_model(active_model, new_model)
+        since = before.since if new_model.kind == "schedule" else 0.0  # a schedule goes on
+    receptor_choice.choose(client, new_model, configured=before.configured if before else "", since=since)
 
 
 def _delete_file(target: FaultTarget, name: str) -> None:

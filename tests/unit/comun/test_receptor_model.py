@@ -1,8 +1,9 @@
 import pytest
 
-from comun.config.receptor_model import Component, Latency, Model, compute_batch_limit, parse
+from comun.config.receptor_model import Component, Latency, Model, compute_batch_limit, overlay_model, parse
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
+from experimento.faults.catalogue import FAULTS
 
 
 @pytest.mark.parametrize(
@@ -141,3 +142,18 @@ def test_who_may_hang_takes_time_and_who_only_tosses_a_coin_does_not() -> None:
         True,
         False,
     ]
+
+
+@pytest.mark.parametrize(
+    ("base", "fault", "expected"),
+    [
+        ("bernoulli?p=1&seed=7", "receptor-slow", "bernoulli?p=1&seed=7&latency=50ms"),
+        ("bernoulli?p=50%&hang=1%", "receptor-hanging", "bernoulli?p=50%&hang=10%"),
+        ("outages?mtbf=9s", "receptor-malformed", "outages?mtbf=9s&malformed=50%"),
+        ("schedule?down=1s-2s,5s-6s", "receptor-slow", "schedule?down=1s-2s,5s-6s&latency=50ms"),
+        ("bernoulli?latency=uniform(5ms,9ms)", "receptor-down", "bernoulli?latency=uniform(5ms,9ms)&p=0"),
+        ("outages", "receptor-down", "bernoulli?p=0"),  # outages have no `p`
+    ],
+)
+def test_a_fault_of_the_receptor_changes_only_what_it_names(base, fault, expected):
+    assert overlay_model(parse(base), parse(FAULTS[fault].arguments["model"])) == parse(expected)
