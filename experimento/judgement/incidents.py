@@ -127,8 +127,12 @@ def _are_overlapping(first: IncidentEntry, second: IncidentEntry) -> bool:
 
 
 def _fill_uptimes(entries: Sequence[IncidentEntry]) -> None:
-    """Give one target's incidents their uptime: the recorded one, but no more than the time since the last recovery."""
-    entries[0].setdefault("uptime_before", None)
+    """Give one target's incidents their uptime: the recorded one, but no more than the time since the last recovery.
+
+    The first has none. What the monitor recorded for it began before the run, perhaps with an earlier run's fault.
+    """
+    if entries[0]["source"] != "fault":  # a repetition's uptime begins with an earlier repetition of this run
+        entries[0]["uptime_before"] = None
     for previous, entry in pairwise(entries):
         gap = None if previous["recovered"] is None else max(0, entry["first_failure"] - previous["recovered"])
         uptime = entry.get("uptime_before", gap)

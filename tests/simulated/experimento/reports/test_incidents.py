@@ -81,6 +81,14 @@ def test_mttr_and_mtbf_are_per_target_and_leave_out_an_open_incident():
     ]
 
 
+def test_the_time_before_a_run_is_no_part_of_its_mtbf(tmp_path):
+    folder = write_run(with_outages((5, 8), (18, 21)), tmp_path / "run")
+    after_an_earlier_run = {**recorded(5, 5.5, 8), "uptime_before": 66 * SECOND}
+    detection.write_incidents(folder, [after_an_earlier_run, {**recorded(18, 18.5, 21), "uptime_before": 10 * SECOND}])
+    (figures,) = judged(run_folder.read_run(folder))["incidents"]["reliability"]
+    assert figures["mtbf"] == 10 * SECOND
+
+
 def test_the_report_has_the_mttr_and_mtbf_of_the_panel(tmp_path, monkeypatch):
     def incident(first, lasts, **times):
         first += START / SECOND
