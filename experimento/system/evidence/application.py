@@ -170,10 +170,13 @@ class ApplicationEvidence:
         events = event_log.read_events(fault_history.folder(self.settings.var_dir, self.system.file), start, end)
         return ("supervisor" if events else None), events
 
-    def unknown(self, accepted: Collection[str], start: int, end: int) -> int:
-        """Count the requests with journal activity between `start` and `end` (microseconds) not in `accepted`."""
+    def unknown(self, accepted: Collection[str], start: int, end: int) -> int | None:
+        """Count the requests with journal activity between `start` and `end` (microseconds) not in `accepted`.
+
+        Returns None for a system without journals: a witness is asked only about the ids that clients got.
+        """
         if (app := self.system.tables.app) is None:
-            return 0
+            return None
         journals = Journals(self.system.journals, app.ignore)
         journals.read()
         known, tasks = resolve_requests(journals, self.known_as(list(accepted)).values(), start)
