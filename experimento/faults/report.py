@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Any, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
@@ -57,6 +58,7 @@ from experimento.reports.detection import format_percentile, list_measured_rows,
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
 from experimento.reports.run_report import get_headline
 from experimento.stats.formatting import format_duration
+from experimento.stats.intervals import Flags, Floats
 from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.stats.verdict import Verdict
 
@@ -73,18 +75,17 @@ def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
     start = int(measures.intended[0])
     span = max(1, int(measures.intended[-1]) - start)
     columns = min(_SLOTS, max(10, len(measures.intended) // _PER_SLOT))
-    slots = np.minimum((measures.intended - start) * columns // span, columns - 1)
     unavailable = measures.served & measures.answered & ~measures.available
     # Each layer is drawn over the one before it, from the axis up.
     layers = {
-        "served": np.ones(len(slots)),
+        "served": np.ones(len(measures.intended), bool),
         "unavailable": unavailable | ~measures.served,
         "unserved": ~measures.served,
     }
-    rates = {name: np.bincount(slots, flags, columns) * columns / (span / 1e6) for name, flags in layers.items()}
+    rates = {name: _compute_rates(measures.intended - start, flags, span, columns) for name, flags in layers.items()}
     if not unavailable.any():
         del rates["unavailable"]
-    high = float(rates["served"].max())
+    high = float(rates["served"].max()) or 1.0
     is_repeated = played.run.observations is not None
     spans = (list_fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
     return {
@@ -102,6 +103,17 @@ def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
         "has_unavailable": "unavailable" in rates,
         "seconds": round(span / 1e6),
     }
+
+
+def _compute_rates(times: NDArray[np.int64], flags: Flags, span: int, columns: int) -> Floats:
+    """Return the flagged requests per second in each column. `times` and `span` are microseconds.
+
+    A request is spread over the time until the next one. Whole requests would give a constant rate as 8, 8, 9, 8, 8, 9.
+    """
+    earlier_requests = np.cumsum(flags) - flags
+    requests_at_borders = np.interp(np.linspace(0, span, columns + 1), times, earlier_requests)
+    requests_at_borders[0] = 0  # several may start at the first instant
+    return np.diff(requests_at_borders) * columns / (span / 1e6)
 
 
 # A page splits the table, so that it fits.

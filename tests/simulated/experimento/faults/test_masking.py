@@ -1,15 +1,21 @@
 """Masking on synthetic runs of 50 requests a second, whose failures are known. Times in the tables are seconds."""
 
+import random
 from dataclasses import replace
 from functools import partial
 
 import pytest
 
+from comun.messages import Status
+from experimento.faults import report
+from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import LiveRequests
+from experimento.faults.outcome import measure_result
+from experimento.faults.runner import FaultRun
 from experimento.runs import records
 from experimento.runs.events import Event, EventKind
 from tests.simulated.experimento.judgement.test_summary import judged
-from tests.support.made_run import START, make_run, write_run
+from tests.support.made_run import START, make_run, reconcile, write_run
 
 RATE, CYCLE = 50, 20  # requests a second; seconds from one repetition to the next
 
@@ -174,3 +180,30 @@ def test_the_service_is_back_when_it_fails_no_more_than_before(tmp_path, fails, 
     with (tmp_path / "run" / records.RECORDS).open("a") as file:
         file.write('{"id": nu')  # the load is writing this line
     assert requests.is_serving(run.observations, at(since)) is is_serving
+
+
+def play(run, *texts):
+    run = replace(run, plan={**run.plan, "requirements": list(texts or ["masked>=99%"])})
+    fault = FAULTS[run.events[0].name]
+    injected, undone = (event.at for event in run.events)
+    return FaultRun(fault, run, measure_result(fault, run, injected, undone, unknown=None, steady=True))
+
+
+def answered(*, usual=0.9, during=None, seed=1, fault="receptor-down", size=3_000, rate=100, **plan):
+    """Return a run of the suite with a fault from second 10 to 15. The receptor's availability then is `during`."""
+    run = make_run(size, seed=seed, gap=1_000_000 // rate, available=usual, **plan)
+    rng = random.Random(seed)
+    trails = dict(run.trails)
+    for record in run.records:
+        if during is not None and at(10) <= record.intended < at(15):
+            trails[record.id] = trails[record.id]._replace(status=Status(rng.random() < during))
+    events = [Event(EventKind.INJECTED, fault, at(10)), Event(EventKind.UNDONE, fault, at(15))]
+    injection = {"injected": at(10), "undoing": at(15)}
+    return replace(run, trails=trails, reconciliation=reconcile(trails), events=events, injection=injection)
+
+
+@pytest.mark.parametrize("size", [240, 317, 1_000, 2_345])
+def test_a_constant_rate_is_drawn_flat(size):
+    timeline = report.build_timeline(play(answered(size=size, rate=10)))
+    heights = [dict(layers)["served"] for _x, layers in timeline["columns"]]
+    assert max(heights) - min(heights) < 0.01 * max(heights)
