@@ -32,6 +32,7 @@ _MIN_BACKLOG = 10  # up to this many in-flight checks never count as a backlog
 class Phase:
     service: Estimate
     by_time: float | None
+    unavailable: float | None = None  # the share of the suite's answers that were `No disponible`
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,10 +105,10 @@ def measure_result(
         name=fault.name,
         injected=injected,
         undone=undone,
-        before=_measure_phase(measures, before & ~after),
-        during=_measure_phase(measures, ~before & ~after),
-        after=_measure_phase(measures, after),
-        whole=_measure_phase(measures, np.ones(len(after), bool)),
+        before=_measure_phase(run, measures, before & ~after),
+        during=_measure_phase(run, measures, ~before & ~after),
+        after=_measure_phase(run, measures, after),
+        whole=_measure_phase(run, measures, np.ones(len(after), bool)),
         accepted=int(measures.accepted.sum()),
         lost=_count_finding(accounting, "lost"),
         duplicated=_count_finding(accounting, "duplicated"),
@@ -271,9 +272,12 @@ def _slice_by_time(measures: Measures, start: int, end: int) -> Measures:
     return replace(measures, **columns, stages={stage: times[rows] for stage, times in measures.stages.items()})
 
 
-def _measure_phase(measures: Measures, selection: Flags) -> Phase:
+def _measure_phase(run: Run, measures: Measures, selection: Flags) -> Phase:
     by_time = compute_share_by_time(measures.intended, measures.served, selection)
-    return Phase(estimate_rate(measures.served[selection]), by_time)
+    available = measures.available[measures.answered & selection]
+    has_receptor = "experiment" not in run.plan
+    unavailable = float(np.mean(~available)) if has_receptor and len(available) else None
+    return Phase(estimate_rate(measures.served[selection]), by_time, unavailable)
 
 
 def _count_finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:

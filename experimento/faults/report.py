@@ -10,6 +10,7 @@ from numpy.typing import NDArray
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
+from comun.messages import Status
 from comun.text import clean
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
@@ -17,7 +18,7 @@ from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.masking import list_fault_spans
+from experimento.judgement.masking import adds_too_many, list_fault_spans
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
@@ -26,6 +27,7 @@ from experimento.judgement.wording import (
     capitalise_first,
     count_partly_read,
     describe_served_counts,
+    explain_added_answers,
     explain_assumption,
     format_sentences,
     format_setting,
@@ -283,6 +285,8 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
             "served": describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0)),
             "share": percent(item["target"]),
         }
+        if (unavailable := masked.get("unavailable")) and adds_too_many(unavailable, item["target"]):
+            values["served"] = explain_added_answers(unavailable)
         if item["verdict"] == Verdict.MET and masked.get("doubt"):
             return f"{values['served']}; {masked['doubt']}"
         if item["verdict"] == Verdict.MET:
@@ -554,7 +558,20 @@ def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
     ]
     note = Paragraph(notes, Emphasis.NOTE)
     # The verdict, in the last column, quotes error messages. A fault's name has only characters that are safe.
-    return [OnPage([*parts, note], [Table(titles, [[*cells, _quote(verdict)] for *cells, verdict in rows])])]
+    whole_table = Table(titles, [[*cells, _quote(verdict)] for *cells, verdict in rows])
+    return [OnPage([*parts, note], [whole_table]), *_build_answers_table(fault_runs, titles[:4])]
+
+
+def _build_answers_table(fault_runs: Sequence[FaultRun], titles: Sequence[str]) -> Document:
+    """Return the share of `No disponible` before, during and after each fault; nothing for another system."""
+    rows: list[list[Text]] = []
+    for fault_run in fault_runs:
+        result = fault_run.result
+        shares = [phase.unavailable for phase in (result.before, result.during, result.after)] if result else []
+        if any(share is not None for share in shares):
+            rows.append([fault_run.fault.name, *("—" if share is None else percent(share) for share in shares)])
+    title = _("Respuestas «{status}»", status=_(Status.UNAVAILABLE.text))
+    return [Section(title, [Table(list(titles), rows, is_prose=True)])] if rows else []
 
 
 def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Document:
@@ -653,6 +670,7 @@ def _serialise_result(result: FaultResult) -> dict[str, Any]:
             "low": part.service.interval.low if part.service.bounded else None,
             "high": part.service.interval.high if part.service.bounded else None,
             "by_time": part.by_time,
+            **({} if part.unavailable is None else {"unavailable": part.unavailable}),
         }
         for name, part in parts.items()
     }

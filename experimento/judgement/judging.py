@@ -12,7 +12,13 @@ from comun.i18n.language import N_, _
 from experimento.judgement.accounting import explain_unreconciled, judge_count
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.explanation import OutageAssumption, explain_judgement
-from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
+from experimento.judgement.masking import (
+    adds_too_many,
+    compare_unavailable_answers,
+    estimate_masked_share,
+    explain_masking_doubt,
+    select_requests,
+)
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
@@ -27,6 +33,7 @@ from experimento.judgement.requirements import make_result
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
+    explain_added_answers,
     explain_plain_failure,
     explain_wide_miss,
 )
@@ -227,10 +234,17 @@ def _refute_if_below_target(item: Item, measures: Measures) -> Item:
 
 
 def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
-    """Judge the share served while a fault was active. Failures outside the faults count against it too."""
+    """Judge the share served while a fault was active. Failures outside the faults count against it too.
+
+    So do the `No disponible` answers that the fault adds: the request is served, but its client notices.
+    """
     requests = select_requests(run, measures)
     if not requests.during.any():
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
+    unavailable = compare_unavailable_answers(run, measures)
+    if unavailable and adds_too_many(unavailable, requirement.value):
+        added = unavailable["during"] - unavailable["usual"]
+        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(unavailable), observed=1 - added)
     served = measures.served[requests.counted]
     by_time = compute_share_by_time(measures.clock, measures.served, requests.counted)
     share = estimate_masked_share(served, assumption.outage)

@@ -109,11 +109,20 @@ class ServiceShare(Share):
     by_time: float | None
 
 
+class UnavailableAnswers(TypedDict):
+    """The share of the suite's answers that were `No disponible`."""
+
+    during: float  # the faults
+    usual: float  # before and after them
+    added: float  # the least that the faults added, with 99.9 % confidence
+
+
 class MaskedShare(Share):
     """The share of requests that were served despite the injected faults."""
 
     stray: NotRequired[int]  # failures between two faults or after the last; they are part of `total`
     doubt: NotRequired[str]  # why the share proves no masking; empty if it can
+    unavailable: NotRequired[UnavailableAnswers]
 
 
 class ReportedShare(Share):

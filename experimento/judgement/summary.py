@@ -26,6 +26,7 @@ from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
+    compare_unavailable_answers,
     estimate_masked_share,
     explain_masking_doubt,
     explain_unseen_fault,
@@ -195,6 +196,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         stray = int(requests.stray.sum())
         doubt = explain_masking_doubt(run, measures) or unseen_fault
         summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
+        if unavailable := compare_unavailable_answers(run, measures):
+            summary["masked"]["unavailable"] = unavailable
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):

@@ -7,9 +7,17 @@ from typing import Any
 from comun.http.body import BODY_LIMIT
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
-from comun.messages import Hop
+from comun.messages import Hop, Status
 from experimento.exits import Exit
-from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Share, Summary, TimeAvailability
+from experimento.judgement.models import (
+    Downtime,
+    MoreReasons,
+    RequirementResult,
+    Share,
+    Summary,
+    TimeAvailability,
+    UnavailableAnswers,
+)
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import RequestOutcome
@@ -122,6 +130,16 @@ def explain_partly_read(number: int) -> str:
         n=count(number),
         size=BODY_LIMIT >> 20,
         remedy=READ_WHOLE,
+    )
+
+
+def explain_added_answers(unavailable: UnavailableAnswers) -> str:
+    """Give the share of `No disponible` during the faults beside the usual one."""
+    return _(
+        "durante el fallo, el {during} de las respuestas fue «{status}»; fuera de él, el {usual}",
+        status=_(Status.UNAVAILABLE.text),
+        during=percent(unavailable["during"]),
+        usual=percent(unavailable["usual"]),
     )
 
 

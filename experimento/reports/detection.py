@@ -9,7 +9,12 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
-from experimento.judgement.wording import describe_interval, describe_served_counts, format_latency
+from experimento.judgement.wording import (
+    describe_interval,
+    describe_served_counts,
+    explain_added_answers,
+    format_latency,
+)
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.requirements import MASKED
@@ -34,7 +39,9 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
         is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
-        notes = "; ".join(filter(None, (served, "" if is_refuted else masked.get("doubt"))))
+        unavailable = masked.get("unavailable")
+        answers = explain_added_answers(unavailable) if unavailable and unavailable["added"] else ""
+        notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
     if detection := summary.get("detection"):
         rows += _iter_detection_rows(detection, for_programs=for_programs)

@@ -85,6 +85,7 @@ class RunPlan(TypedDict, total=False):
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
     receptor_availability: Number | None
+    receptor_has_outages: bool  # its simulated model goes down by itself
     made_with: Provenance
     # The execution.
     started: Unchecked[int]

@@ -93,7 +93,7 @@ class SuiteEvidence:
         run_folder.add_later_ends(reconciliation, ledger_trails)
         trails.write_trails(folder, ledger_trails)
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
-        return {"interrupted": interrupted, "receptor_availability": self._fetch_receptor_setting()}
+        return {"interrupted": interrupted, **self._describe_receptor()}
 
     def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
         """Return the `run.json` fields about the parts of the suite that failed in a load, or are not running."""
@@ -175,7 +175,7 @@ class SuiteEvidence:
         return {
             "interrupted": interrupted,
             "deadline": watch.deadline,
-            "receptor_availability": self._fetch_receptor_setting(),
+            **self._describe_receptor(),
         }
 
     def _read_worker_state(self) -> MonitorState | None:
@@ -263,14 +263,17 @@ class SuiteEvidence:
                 _("el libro de registro de {folder} no conoce ninguna consulta de esta carga", folder=suite.logs_dir)
             )
 
-    def _fetch_receptor_setting(self) -> float | None:
-        """Return the receptor's configured availability as the monitor reports it; None for a named target."""
+    def _describe_receptor(self) -> dict[str, Any]:
+        """Return the plan's keys about the receptor, as the monitor reports it. A named target has no setting."""
+        keys: dict[str, Any] = {"receptor_availability": None}
         if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
-            return None
-        try:
-            return float(self.api.fetch_json("/api/state")["receptor"]["setting"])
-        except (HttpError, *DECODE_ERRORS):
-            return None
+            return keys
+        with suppress(HttpError, *DECODE_ERRORS):
+            receptor = self.api.fetch_json("/api/state")["receptor"]
+            if str(receptor.get("model")).lower().startswith(("outages", "schedule")):
+                keys["receptor_has_outages"] = True
+            keys["receptor_availability"] = float(receptor["setting"])
+        return keys
 
     def _collect_provenance(self) -> dict[str, Any]:
         """Return the run's provenance: the suite's as its supervisor recorded it, or else only the generator's.

@@ -4,6 +4,7 @@ import random
 from dataclasses import replace
 from functools import partial
 
+import numpy as np
 import pytest
 
 from comun.messages import Status
@@ -12,6 +13,8 @@ from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import LiveRequests
 from experimento.faults.outcome import measure_result
 from experimento.faults.runner import FaultRun
+from experimento.judgement.masking import adds_too_many, compare_unavailable_answers
+from experimento.judgement.measures import measure_run
 from experimento.runs import records
 from experimento.runs.events import Event, EventKind
 from tests.simulated.experimento.judgement.test_summary import judged
@@ -207,3 +210,36 @@ def test_a_constant_rate_is_drawn_flat(size):
     timeline = report.build_timeline(play(answered(size=size, rate=10)))
     heights = [dict(layers)["served"] for _x, layers in timeline["columns"]]
     assert max(heights) - min(heights) < 0.01 * max(heights)
+
+
+@pytest.mark.parametrize(
+    ("options", "target", "verdict"),
+    [
+        ({"during": 0.0}, 99, "not_met"),  # no spare
+        ({"usual": 1.0, "during": 0.9}, 99, "not_met"),
+        ({"usual": 0.972, "during": 0.81, "fault": "callcenter-kill"}, 99, "not_met"),  # two voters of three are left
+        ({"during": 0.5}, 50, "met"),  # the requirement allows that many
+        ({"during": 0.9}, 99, "met"),  # the usual 10 % is not the fault's
+        ({"usual": 0.99, "during": 1.0}, 99, "met"),
+        ({"during": 0.0, "fault": "platform-kill", "receptor_has_outages": True}, 99, "met"),  # its own outage
+        ({"during": 0.0, "receptor_has_outages": True}, 99, "not_met"),
+    ],
+)
+def test_answers_that_the_fault_makes_unavailable_are_not_masked(options, target, verdict):
+    masked, service = judged(answered(**options), f"masked>={target}%", "service>=99%")["requirements"]
+    assert (masked["verdict"], service["verdict"]) == (verdict, "met")
+
+
+def test_the_report_shows_the_unavailable_answers_of_each_phase():
+    text = report.render_markdown([play(answered(usual=1.0, during=0.0))]).replace("\u202f", " ").replace("\xa0", " ")
+    assert "el 100 % de las respuestas fue «No disponible :(»; fuera de él, el 0 %; los clientes notan" in text
+    assert "| receptor-down | 0 % | 100 % | 0 % |" in text
+
+
+@pytest.mark.parametrize("usual", [0.5, 0.9])
+def test_a_fault_that_changes_no_answer_is_blamed_in_at_most_one_of_a_thousand_runs(usual):
+    run = answered(size=1_000, rate=40, fault="platform-kill")
+    measures = measure_run(run)
+    draws = np.random.default_rng(7).random((1_000, 1_000)) < usual
+    comparisons = (compare_unavailable_answers(run, replace(measures, available=available)) for available in draws)
+    assert sum(adds_too_many(comparison, 0.999) for comparison in comparisons) <= 1
