@@ -26,7 +26,7 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.requirements import COUNTS, MetricKind, Requirement
 from experimento.stats.verdict import Verdict
 
 
@@ -84,7 +84,7 @@ def _explain_requirement(run: Run, measures: Measures, requirement: Requirement,
     if requirement.of_monitor:
         reason = next(result["reason"] for result in summary["requirements"] if result["text"] == requirement.text)
         return f"{requirement.text}: {reason.partition('; ')[0]}"
-    if requirement.kind is MetricKind.COUNT and summary["accounting"]:
+    if requirement.subject in COUNTS and summary["accounting"]:
         return _describe_counts(summary["accounting"], [requirement.subject])
     counted = np.ones_like(measures.served)
     if requirement.kind is MetricKind.TIME:

@@ -29,7 +29,7 @@ from experimento.judgement.measures import (
     measure_run_progress,
 )
 from experimento.judgement.models import Accounting, RequirementResult
-from experimento.judgement.requirements import make_result
+from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
@@ -43,7 +43,7 @@ from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, is_clustered, longest_failure_run
 from experimento.stats.outage import count_affected_requests, read_declared_outage
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.requirements import FAILED, MetricKind, Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.time_claim import add_time_claim
 from experimento.stats.verdict import (
@@ -94,7 +94,7 @@ def _judge_requests(
     outage = count_affected_requests(read_declared_outage(run.plan), times)
     assumption = OutageAssumption(outage, pace, measure_run_progress(run, measures))
     items = [
-        judge_count(requirement, run, accounting)
+        _judge_count(run, measures, accounting, requirement)
         if requirement.kind is MetricKind.COUNT
         else _judge_requirement(run, measures, requirement, assumption)
         for requirement in requirements
@@ -125,6 +125,22 @@ def _judge_requests(
             item if item["subject"] == GET else downgrade_unproven(item, explain_unreconciled(run)) for item in items
         ]
     return items
+
+
+def _judge_count(run: Run, measures: Measures, accounting: Accounting | None, requirement: Requirement) -> Item:
+    """Judge a count. A request whose end is unknown, or that a client limit ended, may or may not have failed."""
+    if requirement.subject != FAILED:
+        return judge_count(requirement, run, accounting)
+    total = len(measures.served)
+    if not total:
+        return make_result(requirement, Verdict.INCONCLUSIVE, _("no se hizo ninguna petición"))
+    not_served = int((~measures.served).sum())
+    best_case, _cause = discount_client_limits(run, measures) or (measures, "")
+    failed = int((~count_as_served(best_case, count_unknown_outcomes(run, measures)).served).sum())
+    reason = _("peticiones sin servir: {n} de {total}", n=count(failed), total=count(total))
+    if not_served > failed:
+        reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=reason, n=count(not_served - failed))
+    return make_result(requirement, decide_count(requirement, failed, not_served), reason, observed=failed)
 
 
 def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) -> Item:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from comun.i18n.language import _
-from experimento.judgement.measures import Measures
+from experimento.judgement.measures import Measures, flag_unjudged
 from experimento.judgement.models import UnavailableAnswers
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
@@ -99,6 +99,16 @@ def flag_during_faults(run: Run, measures: Measures) -> Flags:
     for fault, recovered in _pair_with_recoveries(list_active_faults(run), measures):
         during |= (measures.done >= fault.started) & (measures.intended < recovered)
     return during
+
+
+def count_noticed_faults(run: Run, measures: Measures) -> int:
+    """Count the injections during which some request was not served."""
+    failed = ~measures.served & ~flag_unjudged(run, measures)
+    noticed = 0
+    for fault, recovered in _pair_with_recoveries(list_active_faults(run), measures):
+        is_during = (measures.done >= fault.started) & (measures.intended < recovered)
+        noticed += bool((failed & is_during).any())
+    return noticed
 
 
 def estimate_masked_share(served: Flags, outage: int = 1) -> Estimate:

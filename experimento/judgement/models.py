@@ -123,6 +123,7 @@ class MaskedShare(Share):
     stray: NotRequired[int]  # failures between two faults or after the last; they are part of `total`
     doubt: NotRequired[str]  # why the share proves no masking; empty if it can
     unavailable: NotRequired[UnavailableAnswers]
+    noticed: NotRequired[int]  # the repetitions of a fault during which some request was not served
 
 
 class ReportedShare(Share):

@@ -27,6 +27,7 @@ from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
     compare_unavailable_answers,
+    count_noticed_faults,
     estimate_masked_share,
     explain_masking_doubt,
     explain_unseen_fault,
@@ -198,6 +199,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
         if unavailable := compare_unavailable_answers(run, measures):
             summary["masked"]["unavailable"] = unavailable
+        if run.observations is not None:
+            summary["masked"]["noticed"] = count_noticed_faults(run, measures)
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):

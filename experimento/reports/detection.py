@@ -43,6 +43,10 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
         answers = explain_added_answers(unavailable) if unavailable and unavailable["added"] else ""
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
+        if "noticed" in masked:
+            repetitions = count(len(summary["detection"]["repetitions"]))
+            of_total = _("{n} de {total}", n=count(masked["noticed"]), total=repetitions)
+            rows.append((_("Repeticiones que llegaron a un cliente"), of_total))
     if detection := summary.get("detection"):
         rows += _iter_detection_rows(detection, for_programs=for_programs)
     return rows

@@ -18,6 +18,7 @@ DEFAULT = ("service>=99%", "lost==0")
 
 SHARES = ("service", "reported")
 COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
+FAILED = "failed"  # the number of requests that were not served; unlike COUNTS, it needs only the responses
 MASKED = "masked"  # the share of requests served while a fault was active
 DETECTION = "detection"  # the time until the monitor reports down
 RECOVERY_DETECTION = "recovery_detection"  # the time until it reports up again
@@ -35,6 +36,7 @@ _SYNONYMS = {  # what users call a metric, in either language
     **dict.fromkeys(("false_positives", "falsas_alarmas", "falsos_positivos"), FALSE_ALARMS),
     **dict.fromkeys(("false_negatives", "undetected", "no_detectados"), MISSES),
     **dict.fromkeys(("loss", "perdidas"), "lost"),
+    **dict.fromkeys(("errors", "failures", "errores", "fallidas"), FAILED),
 }
 _STATISTIC = re.compile(r"p?\(?(\d+(?:[.,]\d+)?)\)?|(?<![a-z])(?:(median)a?|max|mean|media|avg)(?![a-z])")
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
@@ -101,7 +103,9 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> str:
     name, operator, amount = (part.strip() for part in match.groups())
     statistic = _STATISTIC.search(name)
     stages = (GET, *hops, END_TO_END, DETECTION, RECOVERY_DETECTION)
-    metrics = {metric: metric for metric in (*SHARES, MASKED, *COUNTS, MISSES, FALSE_ALARMS, *stages)} | _SYNONYMS
+    metrics = {
+        metric: metric for metric in (*SHARES, MASKED, FAILED, *COUNTS, MISSES, FALSE_ALARMS, *stages)
+    } | _SYNONYMS
     bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
     if not (closest := get_close_matches(bare_name, metrics, 1, 0.75)):
         return ""
@@ -158,7 +162,7 @@ def _parse_subject(
 ) -> tuple[MetricKind, str, float]:
     if stage is None and name in (*SHARES, MASKED):
         return MetricKind.SHARE, name, 0.0
-    if stage is None and name in (*COUNTS, MISSES, FALSE_ALARMS):
+    if stage is None and name in (FAILED, *COUNTS, MISSES, FALSE_ALARMS):
         return MetricKind.COUNT, name, 1.0
     if rank is not None and (stage or GET) in (*stages, DETECTION, RECOVERY_DETECTION):
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
@@ -168,7 +172,7 @@ def _parse_subject(
     if rank is None and "_".join(filter(None, (stage, name))) in (*stages, DETECTION, RECOVERY_DETECTION):
         why = _("falta el percentil, que dice qué parte de los casos debe cumplir el tiempo: p95 son 95 de cada 100")
         raise _make_error(text, why)
-    metrics = [*SHARES, *COUNTS, "p99", *(f"{stage}_p99" for stage in stages)]
+    metrics = [*SHARES, *COUNTS, FAILED, "p99", *(f"{stage}_p99" for stage in stages)]
     metrics += [MASKED, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
     raise _make_error(
         text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(metrics))

@@ -15,6 +15,7 @@ from experimento.faults.outcome import measure_result
 from experimento.faults.runner import FaultRun
 from experimento.judgement.masking import adds_too_many, compare_unavailable_answers
 from experimento.judgement.measures import measure_run
+from experimento.reports.detection import list_measured_rows
 from experimento.runs import records
 from experimento.runs.events import Event, EventKind
 from tests.simulated.experimento.judgement.test_summary import judged
@@ -243,3 +244,19 @@ def test_a_fault_that_changes_no_answer_is_blamed_in_at_most_one_of_a_thousand_r
     draws = np.random.default_rng(7).random((1_000, 1_000)) < usual
     comparisons = (compare_unavailable_answers(run, replace(measures, available=available)) for available in draws)
     assert sum(adds_too_many(comparison, 0.999) for comparison in comparisons) <= 1
+
+
+def test_brief_errors_pass_a_share_but_are_counted_by_repetition_and_fail_a_count():
+    run = repeated(lambda cycle, time: cycle % 2 == 0 and 2 <= time < 2.01, times=6)
+    summary = judged(run, "service>=99%", "failed==0", "failed<=3")
+    assert [(item["verdict"], item["observed"]) for item in summary["requirements"][1:]] == [("not_met", 3), ("met", 3)]
+    assert summary["requirements"][0]["verdict"] == "met"
+    assert ("Repeticiones que llegaron a un cliente", "3 de 6") in list_measured_rows(summary)
+
+
+def test_a_request_that_the_client_gave_up_decides_no_count_of_failures():
+    run = make_run(100, fails=lambda number: number == 7)
+    assert judged(run, "failed==0")["verdict"] == "not_met"
+    run.records[7] = run.records[7]._replace(outcome=records.RequestOutcome.UNKNOWN, client_limit=True)
+    assert judged(run, "failed==0")["verdict"] == "inconclusive"
+    assert judged(make_run(100), "failed==0")["verdict"] == "met"
