@@ -25,7 +25,7 @@ def run_test(test: AvailabilityTest) -> Exit:
     # Each request leaves one record, with its HTTP status and its duration.
     records = test.send_requests(EXPECTED, format_request_line)
     if records:
-        print("\n".join(closing_lines(test.threads, test.requests, records, test.limit)), end="\n\n")
+        print("\n".join(closing_lines(test.threads, test.requests, records, test.limit)))
     # A good percentage can be luck. The verdict also asks whether there were enough requests, and none was lost.
     return test.print_verdict()
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from rich.text import Text
 
 from comun.config.settings import Settings
+from comun.i18n.figures import percent
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
@@ -105,6 +106,10 @@ class AvailabilityTest:
         from experimento.workload.next_step import describe_next_step  # noqa: PLC0415
 
         done = self._done
+        if done.attack.records:
+            if reason := self._explain_disagreement():
+                echo(reason)
+            print()  # noqa: T201
         echo("\n".join(list_brief_lines(done.summary, make_painter())))
         print(_("Informe: {path}", path=done.folder / "report.html"))  # noqa: T201 `echo` would wrap the path
         code = int(done.exit)
@@ -114,6 +119,29 @@ class AvailabilityTest:
         if step := describe_next_step(done.summary, self._order, "python test_monitor.py", sys.argv[1:], records):
             echo(step)
         return done.exit
+
+    def _explain_disagreement(self) -> str:
+        """Say why the seventh line and the verdict contradict each other; "" if they do not."""
+        records = self._done.attack.records
+        accepted = sum(record.outcome is RequestOutcome.ACCEPTED for record in records)
+        is_line_met = 100 * accepted / len(records) >= self.limit
+        requirements = self._done.summary["requirements"]
+        if is_line_met and self._done.exit is Exit.BROKEN:
+            return _("Esa línea solo cuenta las peticiones aceptadas, pero {why}.", why=_(_MEANINGS[Exit.BROKEN]))
+        if is_line_met and self._done.exit is Exit.NOT_MET:
+            unmet = ", ".join(item["text"] for item in requirements if item["refutes"])
+            return _(
+                "Esa línea solo cuenta las peticiones aceptadas. El veredicto mira también su respuesta y su duración, "
+                "y no se cumple: {requirements}",
+                requirements=unmet,
+            )
+        if not is_line_met and self._done.exit is Exit.MET:
+            return _(
+                "Esa línea exige que se acepte el {limit} de las peticiones. El veredicto solo juzga: {requirements}",
+                limit=percent(self.limit / 100),
+                requirements=", ".join(item["text"] for item in requirements),
+            )
+        return ""
 
 
 def make_command(run_test: Callable[[AvailabilityTest], Exit], threads: int, requests: int) -> localized.Command:

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import re
 
 import pytest
 
@@ -54,6 +55,21 @@ def test_the_seventh_line_and_the_verdict_share_the_limit(
     summary = json.loads((tmp_path / "runs/latest/summary.json").read_text())
     assert [requirement["text"] for requirement in summary["requirements"]] == [judged]
     assert code == Exit.MET or f"capacity --require '{judged}'" in output.out
+
+
+@pytest.mark.parametrize(
+    ("expected", "requirement", "code", "next_line"),
+    [
+        (20, "failed==0", Exit.NOT_MET, "Esa línea solo cuenta las peticiones aceptadas.*: failed==0"),
+        (99, "failed<=10", Exit.MET, "Esa línea exige que se acepte el 99.%.*: failed<=10"),
+        (99, "failed==0", Exit.NOT_MET, ""),  # they agree
+    ],
+)
+def test_the_next_line_says_why_the_seventh_disagrees_with_the_verdict(
+    run_test, capsys, *, expected, requirement, code, next_line
+):
+    assert run_test(expected, "--require", requirement) == code
+    assert re.search(f"disponibilidad esperada\n{next_line}\n", capsys.readouterr().out)
 
 
 @pytest.mark.parametrize("expected", [100, 0.999, -1, (99, 9), "99", None, float("nan")])
