@@ -26,6 +26,7 @@ from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
+    Masking,
     compare_unavailable_answers,
     count_noticed_faults,
     estimate_masked_share,
@@ -49,6 +50,7 @@ from experimento.judgement.models import (
     Downtime,
     EventEntry,
     Latency,
+    MaskedShare,
     ReportedShare,
     RunInfo,
     Share,
@@ -191,16 +193,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
     shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
     if shows_masking and (requests := select_requests(run, measures)).during.any():
-        masked = estimate_masked_share(
-            measures.served[requests.counted], count_affected_requests(read_declared_outage(run.plan), measures.clock)
-        )
-        stray = int(requests.stray.sum())
-        doubt = explain_masking_doubt(run, measures) or unseen_fault
-        summary["masked"] = {**_serialise_share(masked), "bounded": True, "stray": stray, "doubt": doubt}
-        if unavailable := compare_unavailable_answers(run, measures):
-            summary["masked"]["unavailable"] = unavailable
-        if run.observations is not None:
-            summary["masked"]["noticed"] = count_noticed_faults(run, measures)
+        summary["masked"] = _summarize_masking(run, measures, requests, unseen_fault)
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
     if incidents := find_incidents(run, measures):
@@ -214,6 +207,22 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 
 
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
+
+
+def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_fault: str) -> MaskedShare:
+    outage = count_affected_requests(read_declared_outage(run.plan), measures.clock)
+    share = estimate_masked_share(measures.served[requests.counted], outage)
+    masked: MaskedShare = {
+        **_serialise_share(share),
+        "bounded": True,
+        "stray": int(requests.stray.sum()),
+        "doubt": explain_masking_doubt(run, measures) or unseen_fault,
+    }
+    if unavailable := compare_unavailable_answers(run, measures):
+        masked["unavailable"] = unavailable
+    if run.observations is not None:
+        masked["noticed"] = count_noticed_faults(run, measures)
+    return masked
 
 
 def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, partly_read: int) -> RunInfo:
