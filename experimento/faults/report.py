@@ -112,7 +112,7 @@ def _compute_rates(times: NDArray[np.int64], flags: Flags, span: int, columns: i
 
     A request is spread over the time until the next one. Whole requests would give a constant rate as 8, 8, 9, 8, 8, 9.
     """
-    earlier_requests = np.cumsum(flags) - flags
+    earlier_requests: Floats = np.cumsum(flags, dtype=float) - flags
     requests_at_borders = np.interp(np.linspace(0, span, columns + 1), times, earlier_requests)
     requests_at_borders[0] = 0  # several may start at the first instant
     return np.diff(requests_at_borders) * columns / (span / 1e6)

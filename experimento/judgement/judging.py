@@ -15,6 +15,7 @@ from experimento.judgement.explanation import OutageAssumption, explain_judgemen
 from experimento.judgement.masking import (
     adds_too_many,
     compare_unavailable_answers,
+    discount_added_answers,
     estimate_masked_share,
     explain_masking_doubt,
     select_requests,
@@ -257,11 +258,11 @@ def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assump
     requests = select_requests(run, measures)
     if not requests.during.any():
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
+    served = measures.served[requests.counted]
     unavailable = compare_unavailable_answers(run, measures)
     if unavailable and adds_too_many(unavailable, requirement.value):
-        added = unavailable["during"] - unavailable["usual"]
-        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(unavailable), observed=1 - added)
-    served = measures.served[requests.counted]
+        observed = discount_added_answers(float(served.mean()), unavailable)
+        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(unavailable), observed=observed)
     by_time = compute_share_by_time(measures.clock, measures.served, requests.counted)
     share = estimate_masked_share(served, assumption.outage)
     reason = describe_served_counts(share.good, share.total, int(requests.stray.sum()))

@@ -149,6 +149,12 @@ def adds_too_many(unavailable: UnavailableAnswers, target: float) -> bool:
     return unavailable["added"] > 1 - target
 
 
+def discount_added_answers(served_share: float, unavailable: UnavailableAnswers) -> float:
+    """Return the share that noticed nothing: 50 % if all are served, but `No disponible` rises from 10 % to 60 %."""
+    added_share = unavailable["during"] - unavailable["usual"]
+    return served_share * (1 - added_share)
+
+
 def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:
     """Return why the run cannot prove masking, however many requests were served; "" if it can."""
     if not (faults := list_active_faults(run)):

@@ -212,12 +212,10 @@ _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLU
 def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_fault: str) -> MaskedShare:
     outage = count_affected_requests(read_declared_outage(run.plan), measures.clock)
     share = estimate_masked_share(measures.served[requests.counted], outage)
-    masked: MaskedShare = {
-        **_serialise_share(share),
-        "bounded": True,
-        "stray": int(requests.stray.sum()),
-        "doubt": explain_masking_doubt(run, measures) or unseen_fault,
-    }
+    masked = cast(MaskedShare, _serialise_share(share))
+    masked["bounded"] = True
+    masked["stray"] = int(requests.stray.sum())
+    masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
     if unavailable := compare_unavailable_answers(run, measures):
         masked["unavailable"] = unavailable
     if run.observations is not None:

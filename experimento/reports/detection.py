@@ -8,6 +8,7 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
+from experimento.judgement.masking import discount_added_answers
 from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
 from experimento.judgement.wording import (
     describe_interval,
@@ -39,10 +40,13 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
         is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
-        unavailable = masked.get("unavailable")
-        answers = explain_added_answers(unavailable) if unavailable and unavailable["added"] else ""
+        share = masked["ratio"]
+        answers = ""
+        if (unavailable := masked.get("unavailable")) and unavailable["added"]:
+            share = discount_added_answers(share or 0.0, unavailable)
+            answers = explain_added_answers(unavailable)
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
-        rows.append((_("Enmascaramiento"), f"{percent(masked['ratio'])} ({notes})"))
+        rows.append((_("Enmascaramiento"), f"{percent(share)} ({notes})"))
         if "noticed" in masked:
             repetitions = count(len(summary["detection"]["repetitions"]))
             of_total = _("{n} de {total}", n=count(masked["noticed"]), total=repetitions)
@@ -55,7 +59,9 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
 def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the confidence interval of each figure, and how the monitor was observed."""
     rows = []
-    if masked := summary.get("masked"):
+    masked = summary.get("masked")
+    has_added_answers = masked and "unavailable" in masked and masked["unavailable"]["added"]
+    if masked and not has_added_answers:  # the interval is that of the served share alone
         rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
     if not (detection := summary.get("detection")):
         return rows

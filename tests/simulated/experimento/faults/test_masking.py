@@ -232,9 +232,11 @@ def test_answers_that_the_fault_makes_unavailable_are_not_masked(options, target
 
 
 def test_the_report_shows_the_unavailable_answers_of_each_phase():
-    text = report.render_markdown([play(answered(usual=1.0, during=0.0))]).replace("\u202f", " ").replace("\xa0", " ")
-    assert "el 100 % de las respuestas fue «No disponible :(»; fuera de él, el 0 %; los clientes notan" in text
+    fault_run = play(answered(usual=1.0, during=0.0))
+    text = " ".join(report.render_markdown([fault_run]).split())
+    assert "el 100 % de las respuestas fue «No disponible :(»; fuera de él, el 0 %" in text.replace("\\", "")
     assert "| receptor-down | 0 % | 100 % | 0 % |" in text
+    assert report.list_detection_lines(fault_run)[0].split()[:3] == ["Enmascaramiento:", "0", "%"]
 
 
 @pytest.mark.parametrize("usual", [0.5, 0.9])
