@@ -201,8 +201,8 @@ def test_the_hops_of_a_check_that_was_given_up_are_written_also_if_all_of_them_w
 KILLED_LOGS = """
 import os, signal
 from pathlib import Path
+from log_manager import tasks
 from log_manager.files import AppendedFile
-from log_manager.ledger import Ledger
 
 def die_after(kind, name, when):
     method = getattr(kind, name)
@@ -219,7 +219,7 @@ from log_manager import celery
 """
 FAILPOINTS = {
     "between append and commit": "die_after(AppendedFile, 'append', lambda file, *_: file.path.name == 'logs.txt')",
-    "between commit and acknowledge": "die_after(Ledger, 'record', lambda ledger, hop, checks: hop == 5)",
+    "between commit and acknowledge": "die_after(tasks, 'write_lines', lambda ledger, hop, checks: hop == 5)",
 }
 
 
