@@ -169,6 +169,8 @@ def test_the_image_starts_the_suite_as_a_user_who_cannot_write_into_the_program(
             url = f"http://127.0.0.1:{port}"
             wait_until(lambda: process.poll() is not None or _answers(f"{url}/health/ready"), 60)
             assert requests.get(f"{url}/status?wait=10", timeout=60).json()["status"] in ("available", "unavailable")
+            assert _answers(f"{url}/")
+            assert _answers(f"{url}/static/panel.js")
             assert subprocess.run(in_image(*python, "status"), check=False).returncode == 0  # what HEALTHCHECK asks
             assert subprocess.run(in_image("touch", "/app/x"), check=False).returncode != 0
         finally:
