@@ -37,19 +37,23 @@ class WrongResult(SuiteError):
         return TypeError, self.args  # a pool child sends its error to the worker, and a function may not pickle
 
 
-class NothingSent(SuiteError):
-    """Raised when a role's task ends without sending its checks on."""
+class TaskMistake(SuiteError):
+    """Raised when a role's task breaks a rule of the five hops. `function` is the task, in case it has returned."""
 
     def __init__(self, message: str, function: object = None) -> None:
         super().__init__(message)
         self.function = function
 
     def __reduce__(self) -> tuple[object, ...]:
-        return NothingSent, self.args  # as for WrongResult
+        return type(self), self.args  # as for WrongResult
 
 
-class WrongRoute(SuiteError):
-    """Raised when a role sends checks to a task that is not their next."""
+class NothingSent(TaskMistake):
+    """Raised when a role's task ends without sending its checks on."""
+
+
+class WrongRoute(TaskMistake):
+    """Raised when a role sends checks to a task that is not their next, or answers in place of the receptor."""
 
 
 class StoreUnavailable(SuiteError):

@@ -1,10 +1,15 @@
-"""Deterministic models of the receptor's availability, which map a check's id and the time to an answer."""
+"""Deterministic models of the receptor's availability, which map a check's id and the time to an answer.
+
+A check's first draw depends only on its id and the seed, so a message that arrives twice gets the same answer. A task
+that asks about the check again, as a retry does, gets a new draw.
+"""
 
 import hashlib
 import math
 import random
 from bisect import bisect_right
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import lru_cache
 from statistics import NormalDist
 from typing import NamedTuple, overload
@@ -18,15 +23,27 @@ _NORMAL = NormalDist()
 
 AnswerModel = Callable[[str], Status]  # the answer for a check's id
 Decide = Callable[[str, float, int], object]  # a check's id, the availability and the seed → a bool or a Status
+DrawCounts = dict[tuple[str, bytes], int]  # a check's id and a purpose → the draws that one task has made
+# By id and not by thread, because a slow model draws in the thread of the probes.
+_draw_counts_by_check: dict[str, DrawCounts] = {}
+
+
+@contextmanager
+def count_draws(check_ids: Iterable[str]) -> Iterator[None]:
+    """Give these checks a new number at each draw within the block. Outside it, they always get their first."""
+    new_ids = set(check_ids).difference(_draw_counts_by_check)
+    counts: DrawCounts = {}
+    _draw_counts_by_check.update(dict.fromkeys(new_ids, counts))
+    try:
+        yield
+    finally:
+        for check_id in new_ids:
+            _draw_counts_by_check.pop(check_id, None)
 
 
 def draw_number(check_id: str, seed: int) -> float:
-    """Return a check's random number, from 0 up to but not including 1.
-
-    It depends only on the seed and the id, so a redelivered check gets the same one. It is the first 53 bits of BLAKE2b
-    keyed with the seed, which is all that a float holds.
-    """
-    return (_hash_id(seed, check_id) >> 11) / 2**53
+    """Return a check's next random number, from 0 up to but not including 1. Each task starts again from the first."""
+    return _scale_to_unit(_draw_bits(seed, check_id))
 
 
 @overload
@@ -36,11 +53,13 @@ def bernoulli(availability: float, seed: int, check_id: str) -> Status: ...
 def bernoulli(availability: float, seed: int, check_id: str | None = None) -> Status | AnswerModel:
     """Return AVAILABLE with probability `availability` (0 to 1) for an id, or without one, that function of the id.
 
-    Simulated named targets and the examples answer with this. The call center has its own draw in `tasks.py`, to edit.
+    The same arguments always give the same answer. Simulated named targets and the examples answer with this. The call
+    center has its own draw in `tasks.py`, to edit.
     """
     if check_id is None:
         return lambda later_id: bernoulli(availability, seed, later_id)
-    return Status.AVAILABLE if draw_number(check_id, seed) < availability else Status.UNAVAILABLE
+    first_number = _scale_to_unit(_hash_id(seed, check_id))
+    return Status.AVAILABLE if first_number < availability else Status.UNAVAILABLE
 
 
 def decide_by_bernoulli(check_id: str, availability: float, seed: int) -> Status:
@@ -60,7 +79,7 @@ def simulate_response(
 ) -> Behaviour:
     """Return the simulated response to a check at `now`. `since` is when the model was set; both are epoch seconds.
 
-    Every random choice is a hash of the seed and the id, so the same arguments give the same response.
+    A task that asks again draws everything again, except an outage, which depends only on the time.
     """
     if model.kind == "bernoulli":
         up = bool(is_available(check_id, model.p, model.seed))
@@ -68,12 +87,12 @@ def simulate_response(
         up = is_up(model, now)
     else:
         up = not any(start <= now - since < end for start, end in model.down)
-    is_malformed = _hash_id(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
+    is_malformed = _draw_bits(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
     answer = Status.AVAILABLE if up else Status.UNAVAILABLE
     status = None if is_malformed else answer
-    if _hash_id(model.seed, check_id, b"hang") < int(model.hang * 2**64):
+    if _draw_bits(model.seed, check_id, b"hang") < int(model.hang * 2**64):
         return Behaviour(status, math.inf)
-    chance = _hash_id(model.seed, check_id, b"latency") / 2**64
+    chance = _draw_bits(model.seed, check_id, b"latency") / 2**64
     return Behaviour(status, latency_quantile(model.latency, chance))
 
 
@@ -123,8 +142,21 @@ def _simulate_day(model: Model, day: int) -> tuple[list[float], bool]:
         up = not up
 
 
+def _draw_bits(seed: int, check_id: str, purpose: bytes = b"") -> int:
+    """Return a check's next 64 random bits for a purpose, such as its latency."""
+    counts = _draw_counts_by_check.get(check_id, {})
+    earlier_draws = counts.get((check_id, purpose), 0)
+    counts[check_id, purpose] = earlier_draws + 1
+    return _hash_id(seed, f"{check_id} {earlier_draws}" if earlier_draws else check_id, purpose)
+
+
 def _hash_id(seed: int, check_id: str, purpose: bytes = b"") -> int:
     """Return a deterministic 64-bit hash of an id and a purpose, using BLAKE2b keyed with the seed."""
     key = seed.to_bytes(8, "big")
     digest = hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=purpose).digest()
     return int.from_bytes(digest, "big")
+
+
+def _scale_to_unit(bits: int) -> float:
+    """Turn 64 bits into a number from 0 up to but not including 1. A float holds only the first 53."""
+    return (bits >> 11) / 2**53

@@ -15,7 +15,7 @@ from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import BEAT_FIELD
 from observatorio.watch import targets_file
-from receptor_de_callcenter.availability import AnswerModel, Decide
+from receptor_de_callcenter.availability import AnswerModel, Decide, count_draws
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.components import Ask
 from receptor_de_callcenter.named_targets import NamedTargets
@@ -53,6 +53,7 @@ class Dispatcher:
         leases = ProbeLeases(bus.store)
         self._background = Background(leases, self._forward_answers, receptor.settings.resend_grace, bus.answered)
         bus.beat_fields[BEAT_FIELD] = receptor.chosen.describe_own().encode()
+        bus.around_task = lambda checks: count_draws([check.id for check in checks])
         bus.when_ready(self._start)
         signals.worker_shutdown.connect(self._shut_down, weak=False)
         signals.worker_process_shutdown.connect(self._shut_down, weak=False)  # a prefork child runs its own probes

@@ -17,7 +17,7 @@ log = logging.getLogger(__name__)
 
 def is_available(check_id: str, availability: float, seed: int) -> bool:
     """Decide the answer to one check. `availability` is the 0.9 of `comun/messages.py`, unless a setting changes it."""
-    # Like `random.random()`, but the same check always gets the same number, even if its message arrives twice.
+    # Like `random.random()`, with a new number at each call. But a message that arrives twice gets the same numbers.
     number = draw_number(check_id, seed)
     return number < availability
 

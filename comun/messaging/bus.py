@@ -4,7 +4,7 @@ import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from operator import attrgetter
@@ -17,7 +17,7 @@ from comun.checks import Check, decode, encode, stamp
 from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.errors import NothingSent, WrongResult, WrongRoute
-from comun.i18n.language import _, use_session_language
+from comun.i18n.language import N_, _, use_session_language
 from comun.messages import MAX_BATCH, Hop, Role, Route, Status
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
 from comun.messaging.code_watch import CodeWatch, locate_caller, locate_function
@@ -34,6 +34,11 @@ Work = Callable[[list[Check]], tuple[Sequence[Check], str] | None]
 SMALL_BATCH = 16  # checks; a batch up to this size reports every hop to the log manager
 DEFERRED_HOPS = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
 MAX_DROPPED = 20  # checks; a relay that is made to lose some at random passes one on sooner
+_PLATFORM_CANNOT_ANSWER = N_(
+    "la plataforma no puede responder por el receptor: para no esperarlo, siga la receta «Cortacircuitos» de "
+    "docs/es/extending.md"
+)
+_RETRY_IN_RECEPTOR = N_("para preguntar de nuevo al receptor, siga la receta «Reintento» de docs/es/extending.md")
 
 
 @dataclass(slots=True)
@@ -68,6 +73,7 @@ class Bus:
         self.code_watch = CodeWatch(self.store, role)
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
         self.beat_fields: dict[str, str] = {}  # what the role adds to each heartbeat
+        self.around_task: Callable[[list[Check]], AbstractContextManager[object]] = nullcontext  # entered by each task
         self._role = role
         self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
         self._progress = 0
@@ -113,7 +119,8 @@ class Bus:
                 run = _TaskRun(route, hop, work, len(checks), stamp_last)
                 token = _current_run.set(run)
                 try:
-                    result = work(checks)
+                    with self.around_task(checks):
+                        result = work(checks)
                 finally:
                     _current_run.reset(token)
                 if run.has_sent:
@@ -131,8 +138,8 @@ class Bus:
         """Send checks from the running task to the next, on its queue, and have the log manager record the hop.
 
         Blocks while the broker is down. No message is sent for an empty list. `portion` is the maximum number of
-        checks per message. Raises WrongRoute unless `route` follows the running task, and WrongResult if its task would
-        refuse the checks.
+        checks per message. Raises WrongRoute if the checks would skip or repeat a hop, and WrongResult if the next
+        task would refuse them.
         """
         run = _current_run.get(None)
         if run is None:
@@ -140,9 +147,7 @@ class Bus:
                 raise WrongRoute(_("bus.send_task solo funciona dentro de una tarea de bus.task, y en su mismo hilo"))
         expected = run.route.then or Route.WRITE_LOG
         if route is not expected:
-            with use_session_language():
-                message = _("los cinco saltos son fijos, y {task} envía a {route}", task=run.route.task, route=expected)
-            raise WrongRoute(message)
+            raise WrongRoute(_explain_wrong_route(run.route, route, expected))
         self._send_on(run, checks, portion)
 
     def _send_on(self, run: _TaskRun, checks: Iterable[Check], portion: int | None) -> None:
@@ -263,6 +268,17 @@ class Bus:
         return []
 
 
+def _explain_wrong_route(sender: Route, chosen: Route, expected: Route) -> str:
+    """Say where a task must send its checks. If it seems to attempt a tactic, name the recipe."""
+    with use_session_language():
+        rule = _("los cinco saltos son fijos, y {task} envía a {route}", task=sender.task, route=expected)
+        if sender is Route.PLATFORM_REQUEST and chosen in (Route.PLATFORM_CALLBACK, Route.MONITOR_CALLBACK):
+            return f"{rule}; {_(_PLATFORM_CANNOT_ANSWER)}"
+        if chosen in (Route.PLATFORM_REQUEST, Route.CALLCENTER_REQUEST):
+            return f"{rule}; {_(_RETRY_IN_RECEPTOR)}"
+        return rule
+
+
 def _unpack_result(work: Work, result: Any) -> tuple[Any, str]:
     """Return the checks and the message of a task that has not called `send_task`. Raises NothingSent."""
     if not isinstance(result, tuple | list) or len(result) != 2:
@@ -274,7 +290,7 @@ def _unpack_result(work: Work, result: Any) -> tuple[Any, str]:
 
 
 def _validate_checks(work: Work, checks: Any, route: Route) -> list[Check]:
-    """Return what a task sends on, as a list. Raises WrongResult, since the next role would blame only the message."""
+    """Return what a task sends on, as a list. Raises if the next role would refuse it and blame only the message."""
     checks = checks or []
     if isinstance(checks, str | Check) or not isinstance(checks, Iterable):
         raise WrongResult(work, checks, "list[Check]")
@@ -286,7 +302,9 @@ def _validate_checks(work: Work, checks: Any, route: Route) -> list[Check]:
     statuses = list(map(attrgetter("status"), outgoing))
     needs_answer = route is not Route.PLATFORM_REQUEST
     for status in dict(zip(map(type, statuses), statuses, strict=True)).values():
-        is_valid = type(status) in (Status, int) if needs_answer else status is None
-        if not is_valid:
-            raise WrongResult(work, status, "Status" if needs_answer else "None", "Check(status={})")
+        if needs_answer and type(status) not in (Status, int):
+            raise WrongResult(work, status, "Status", "Check(status={})")
+        if not needs_answer and status is not None:
+            with use_session_language():
+                raise WrongRoute(_(_PLATFORM_CANNOT_ANSWER), work)
     return outgoing

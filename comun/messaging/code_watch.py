@@ -22,7 +22,7 @@ from celery.exceptions import TaskPredicate
 
 from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
-from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongResult
+from comun.errors import MalformedMessage, StoreUnavailable, TaskMistake, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
 from comun.secrets import mask
@@ -219,7 +219,7 @@ def build_error(
         kind = kind or ErrorKind.WRONG_RESULT
         detail = str(exc)
         places = locate_function(exc.function) or places
-    elif isinstance(exc, NothingSent):
+    elif isinstance(exc, TaskMistake):
         detail = str(exc)
         places = locate_function(exc.function) or places
     elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):

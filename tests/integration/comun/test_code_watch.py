@@ -5,6 +5,7 @@ import json
 import runpy
 import threading
 import time
+from dataclasses import replace
 from itertools import accumulate
 
 import pytest
@@ -25,6 +26,8 @@ from comun.store.role_errors import KEYS, ErrorKind, read_errors
 from experimento.supervision.reloader import Reloader
 from monitor.check_view import watch_routes
 from receptor_de_callcenter import tasks
+from receptor_de_callcenter.availability import bernoulli
+from receptor_de_callcenter.dispatcher import Dispatcher
 from receptor_de_callcenter.receptor import Receptor
 from receptor_de_callcenter.registered import RegisteredFunction
 from tests.support.monitor import Monitor
@@ -123,7 +126,66 @@ def test_a_task_that_sends_to_another_than_the_next_is_told_which_that_is(bus, r
         run_task(bus)
     error = wait_for_error(bus)
     assert (error.places, bus.sent) == ([locate(work, 1)], [])
-    assert error.detail.endswith("callcenter_request envía a Route.PLATFORM_CALLBACK")
+    assert "callcenter_request envía a Route.PLATFORM_CALLBACK" in error.detail
+    assert ("«Reintento»" in error.detail) == (route in (Route.PLATFORM_REQUEST, Route.CALLCENTER_REQUEST))
+
+
+@pytest.mark.parametrize("route", [Route.CALLCENTER_REQUEST, Route.PLATFORM_CALLBACK, Route.MONITOR_CALLBACK])
+def test_a_platform_that_answers_for_the_receptor_is_told_of_the_recipe(bus, route):
+    def work(checks):
+        bus.send_task(route, [check._replace(status=Status.UNAVAILABLE) for check in checks])
+
+    bus.task(Route.PLATFORM_REQUEST)(work)
+    with pytest.raises(WrongRoute):
+        bus.celery.tasks[Route.PLATFORM_REQUEST.task]([[new_id(NOW, 0), None]])
+    error = wait_for_error(bus)
+    assert error.detail.endswith("siga la receta «Cortacircuitos» de docs/es/extending.md")
+    assert "la plataforma no puede responder por el receptor" in error.detail
+    assert error.places in ([locate(work)], [locate(work, 1)])
+
+
+@pytest.mark.parametrize(
+    ("model", "attempts_in_draw", "attempts_in_task", "expected"),
+    [
+        ("bernoulli?p=0.5", 3, 1, 0.875),
+        ("bernoulli?p=0.5", 1, 3, 0.875),
+        ("bernoulli?p=0.5&latency=1ms", 3, 1, 0.875),  # a slow model draws in another thread
+        ("bernoulli?p=0.5&latency=1ms", 1, 3, 0.875),
+        ("bernoulli?p=1&malformed=50%", 1, 3, 0.875),
+        ("bernoulli?p=0", 3, 3, 0),  # no retry cures an outage
+        ("schedule?down=0s-1h", 3, 3, 0),
+    ],
+)
+def test_a_retry_draws_again_and_a_redelivery_does_not(bus, model, attempts_in_draw, attempts_in_task, expected):
+    settings = replace(bus.celery.settings, receptor_model=model)
+    receptor = Receptor(settings, ActiveReceptor(bus.store, settings), bus.answered)
+
+    def is_available(*arguments):
+        return any(tasks.is_available(*arguments) for _attempt in range(attempts_in_draw))
+
+    dispatcher = Dispatcher(bus, receptor, None, 1, is_available)
+
+    @bus.task(Route.CALLCENTER_REQUEST)
+    def retry(checks):
+        answers = {}
+        for _attempt in range(attempts_in_task):
+            failed = [check for check in checks if not answers.get(check.id, check).status]
+            answers |= {answer.id: answer for answer in dispatcher.answer_checks(failed)}
+        bus.send_task(Route.PLATFORM_CALLBACK, answers.values())
+
+    batch = [[new_id(NOW, number), None, NOW] for number in range(400)]
+    run_task(bus, batch)
+    run_task(bus, batch)
+    statuses = [check.status for check in bus.sent]
+    assert statuses[:400] == statuses[400:]
+    assert sum(statuses) / 800 == pytest.approx(expected, abs=0.05)
+
+
+def test_the_first_draw_is_that_of_bernoulli(bus):
+    settings = bus.celery.settings
+    tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bus.answered))
+    run_task(bus, [[new_id(NOW, number), None, NOW] for number in range(200)])
+    assert [check.status for check in bus.sent] == [bernoulli(0.9, 0, new_id(NOW, number)) for number in range(200)]
 
 
 def test_a_task_may_send_its_checks_in_several_messages_or_drop_them(bus):
