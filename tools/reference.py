@@ -24,6 +24,7 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR
 from experimento.__main__ import PURPOSES
 from experimento.causes.catalogue import Diagnosis
+from experimento.supervision import shipped_code
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import Experiment
 from observatorio.watch import target_table
@@ -174,7 +175,8 @@ def render_pages(code: str) -> dict[Path, str]:
 
 @click.command()
 def main() -> None:
-    """Rewrite the generated tables of docs/ and docs/es/."""
+    """Rewrite the generated tables of docs/ and docs/es/, and the digests of the roles' code."""
+    shipped_code.DIGESTS.write_text(shipped_code.render_digests(), encoding="utf-8", newline="\n")
     for code in FOLDERS:
         try:
             pages = render_pages(code)

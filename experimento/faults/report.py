@@ -58,7 +58,7 @@ from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
-from experimento.reports.run_report import get_headline
+from experimento.reports.run_report import build_requirement_title, get_headline
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags, Floats
 from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
@@ -243,9 +243,8 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
     for item in requirements:
         verdict = Verdict(item["verdict"])
         reasons = [_explain_requirement(item, summary)] if explains_met or verdict is not Verdict.MET else []
-        title: Text = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
         sentences = [_quote(format_sentences(text, list_quotations(summary))) for text in reasons if text]
-        checks.append(Item(title, sentences, Tone(verdict)))
+        checks.append(Item(build_requirement_title(item), sentences, Tone(verdict)))
     opening = [Item(_doubt_injection(summary), tone=Tone.UNSURE)] if _is_unconfirmed(fault_run) else []
     doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
     return opening + (doubts + checks if tone is Tone.UNSURE else checks + doubts)

@@ -130,7 +130,8 @@ class ReportedShare(Share):
     """The share of answers that were `Disponible`."""
 
     setting: float | None  # the receptor's configured availability
-    fits: bool | None  # the setting lies in the 99.9 % interval
+    fits: bool | None  # the setting lies in the 99.9 % interval; None if an outage or an edit explains a difference
+    edited_files: NotRequired[list[str]]  # present if they explain the difference from the setting
 
 
 class TimeAvailability(TypedDict):

@@ -124,6 +124,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
     "independent_tasks",
     "system_options",
+    "surplus_checks",
 )
 
 
@@ -199,8 +200,9 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     if incidents := find_incidents(run, measures):
         summary["incidents"] = incidents
         was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
-        if was_down and (reported := summary["reported"]) and reported["fits"] is False:
+        if was_down and (reported := summary["reported"]) and not reported["fits"]:
             reported["fits"] = None  # the outage explains the difference from the setting
+            reported.pop("edited_files", None)
     if cause := explain_failure(run, measures, requirements, summary):
         summary["cause"] = cause
     return summary
@@ -250,10 +252,12 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, 
 
 
 def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
-    """Return what a "met" would hide: unchecked or partly read answers, unfollowed tasks and refused work."""
+    """Return what a "met" would hide: unchecked answers, surplus checks, unfollowed tasks and refused work."""
     caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
     if partly_read:
         caveats.append(explain_partly_read(partly_read))
+    if surplus := plan.get("surplus_checks"):
+        caveats.append(_explain_surplus_checks(surplus))
     if tasks := plan.get("independent_tasks"):
         caveats.append(
             _(
@@ -276,6 +280,17 @@ def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int 
             )
         )
     return caveats
+
+
+def _explain_surplus_checks(surplus: int) -> str:
+    return ngettext(
+        "durante la carga hubo {n} consulta más que peticiones, por un reintento en /status, otro cliente o "
+        "MONITOR_INTERVAL. Está en los dos archivos, pero no en estas cifras",
+        "durante la carga hubo {n} consultas más que peticiones, por un reintento en /status, otro cliente o "
+        "MONITOR_INTERVAL. Están en los dos archivos, pero no en estas cifras",
+        surplus,
+        n=count(surplus),
+    )
 
 
 def _sanitise_json(value: Any) -> Any:
@@ -346,7 +361,11 @@ def _summarize_reported(run: Run, measures: Measures) -> ReportedShare | None:
         if setting is not None and share.bounded
         else None
     )
-    return {**_serialise_share(share), "setting": setting, "fits": fits}
+    reported: ReportedShare = {**_serialise_share(share), "setting": setting, "fits": fits}
+    if fits is False and (edited_files := run.plan.get("edited_files")):
+        reported["fits"] = None  # a tactic is meant to change the share
+        reported["edited_files"] = [clean(name) for name in edited_files]
+    return reported
 
 
 def _summarize_latency(values: Floats, known: bool) -> Latency:

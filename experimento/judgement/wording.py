@@ -28,6 +28,7 @@ from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
 from experimento.stats.requirements import MetricKind
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
+_MOST_FILES = 3  # edited files that a line names
 STAGE_TITLES = {
     GET: "GET /status",
     Hop.REQUESTED.name.lower(): N_("Hasta encolada en el monitor"),
@@ -323,6 +324,46 @@ def round_service_ratio(summary: Summary) -> float | None:
     service = summary["service"]
     targets = [item["target"] for item in summary["requirements"] if item["subject"] == "service"]
     return round_share(service["good"], service["total"], targets) if service["total"] else None
+
+
+def describe_edited_difference(summary: Summary) -> list[str]:
+    """Return a line that compares the answers of edited code with the receptor's setting; none if they agree."""
+    reported = summary["reported"]
+    if not reported or "edited_files" not in reported or reported["ratio"] is None or reported["setting"] is None:
+        return []
+    names = reported["edited_files"]
+    points = 100 * (reported["ratio"] - reported["setting"])
+    line = _(
+        "Con el código editado ({files}), el {share} de las respuestas dice «Disponible :)», frente al {setting} "
+        "configurado: {points} puntos.",
+        files=", ".join([*names[:_MOST_FILES], "…"] if len(names) > _MOST_FILES else names),
+        share=percent(reported["ratio"]),
+        setting=percent(reported["setting"]),
+        points=("+" if points > 0 else "") + decimal(points, 1),
+    )
+    return [line]
+
+
+def describe_observed(item: RequirementResult) -> str:
+    """Return the measured value of a requirement, such as "observado: 58 ms". It is a dash if none was measured."""
+    return _("observado: {time}", time=_format_observed(item))
+
+
+def _format_observed(item: RequirementResult) -> str:
+    observed = item["observed"]
+    kind = MetricKind(item["kind"])
+    if observed is None:
+        falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None
+        return _("sin respuesta válida") if falls_on_unanswered else "—"
+    if kind is MetricKind.TIME:
+        return format_latency(observed)
+    if kind is MetricKind.COUNT and item["verdict"] == Verdict.INCONCLUSIVE:  # the evidence shows only a part
+        return f"≥ {count(observed)}" if observed else "—"
+    if kind is MetricKind.COUNT:
+        return count(observed)
+    if kind is MetricKind.RATE:
+        return decimal(observed * 3_600, 1) + "/h"
+    return percent(round_share(observed, 1, [item["target"]]) if item["subject"] == "service" else observed)
 
 
 def explain_plain_failure(spent: float) -> str:

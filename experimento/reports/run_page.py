@@ -147,7 +147,7 @@ def _describe_reported(summary: Summary) -> Document:
             _note(_("La ejecución no se pudo conciliar: no se sabe qué respondió el receptor.")),
         ]
     setting = reported["setting"]
-    self_check: list[Text] = []
+    self_check: list[Text] = [Untrusted(line, len(line)) for line in wording.describe_edited_difference(summary)]
     if reported["fits"]:
         self_check = [Marked(Tone.GOOD, _("Encaja con lo configurado: el instrumento mide bien."))]
     elif reported["fits"] is not None:

@@ -173,19 +173,23 @@ def _build_warnings(summary: Summary) -> Paragraph:
 
 def build_requirement_item(item: RequirementResult, quotations: Sequence[str] = ()) -> Item:
     """Return a requirement as a line of a checklist: its verdict, and under it the reason and what it assumes."""
-    verdict = Verdict(item["verdict"])
-    title: list[Text] = [Styled(item["text"], code=True), ": ", Styled(verdict.text, bold=True)]
-    if item["effect"] is not None and item["kind"] == MetricKind.TIME.value:
-        time = _("sin respuesta válida") if item["observed"] is None else wording.format_latency(item["observed"])
-        title += [" · ", _("observado: {time}", time=time)]
     reason = _quote_reason(item, wording.format_sentences(item["reason"], quotations))
-    return Item(title, [reason, *filter(None, [wording.explain_assumption(item)])], Tone(verdict.value))
+    details = [reason, *filter(None, [wording.explain_assumption(item)])]
+    return Item(build_requirement_title(item), details, Tone(item["verdict"]))
+
+
+def build_requirement_title(item: RequirementResult) -> Text:
+    """Return a requirement with its verdict and its measured value."""
+    verdict = Styled(Verdict(item["verdict"]).text, bold=True)
+    return [Styled(item["text"], code=True), ": ", verdict, " · ", wording.describe_observed(item)]
 
 
 def _format_requirement_line(item: RequirementResult, quotations: Sequence[str]) -> Item:
+    """Return the line that scripts parse. Its reason has the counts, so only a time needs its value on another line."""
     reason = wording.format_inline_reason(item["reason"], quotations)
     verdict = f"{item['text']}: {wording.describe_requirement_verdict(item)}"
-    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, reason), ")"])
+    details = [wording.describe_observed(item)] if item["kind"] == MetricKind.TIME.value else []
+    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, reason), ")"], details)
 
 
 def _quote_reason(item: RequirementResult, reason: str) -> Text:
@@ -276,15 +280,26 @@ def _build_accounting(summary: Summary) -> OnPage:
 
 
 def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
-    """Return the short report: the cause, losses, the interval, unmet requirements, warnings and the verdict."""
+    """Return the short report: the cause, losses, the interval, the requirements, warnings and the verdict."""
     lines = wording.describe_cause(summary)
     lines += [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
-    unmet = [item for item in summary["requirements"] if item["verdict"] != Verdict.MET and not _is_evident(item)]
-    lines += [f"{format_requirement(item, paint)} ({wording.format_inline_reason(item['reason'])})" for item in unmet]
+    lines += wording.describe_edited_difference(summary)
+    for item in summary["requirements"]:
+        lines += _list_brief_requirement_lines(item, paint)
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in _list_unmentioned_gaps(summary)]
     lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
     verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
     return [*lines, _("Veredicto: {verdict}", verdict=verdict), *summary.get("problems", ())]
+
+
+def _list_brief_requirement_lines(item: RequirementResult, paint: Paint) -> list[str]:
+    """Return a requirement with its measured value, and with its reason if the rest of the report leaves it unclear."""
+    verdict = Verdict(item["verdict"])
+    observed = wording.describe_observed(item)
+    if verdict is Verdict.MET or _is_evident(item):
+        title = mark_with_verdict(verdict, f"{item['text']}: {verdict.text}", paint)
+        return [f"{title} · {observed}"]
+    return [f"{format_requirement(item, paint)} ({wording.format_inline_reason(item['reason'])})", f"  {observed}"]
 
 
 def _list_unmentioned_gaps(summary: Summary) -> list[str]:
@@ -447,7 +462,7 @@ def _describe_availability(summary: Summary) -> list[str]:
         if reported["setting"] is not None:
             line += _(", configurado al {share}", share=percent(reported["setting"]))
         lines.append(line)
-    return lines
+    return lines + wording.describe_edited_difference(summary)
 
 
 def _list_warnings(summary: Summary) -> list[str]:

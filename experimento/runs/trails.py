@@ -93,11 +93,21 @@ def read_ledger_trails(logs_dir: Path, ids: Collection[str]) -> dict[str, Trail]
 
 def find_ids_between(logs_dir: Path, start: int, end: int) -> set[str]:
     """Return the ids of the call center's checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
-    first = to_bytes(new_id(start, 0))
-    last = to_bytes(new_id(end + 1, 0))
     with open_known_ledger(logs_dir) as ledger:
-        rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", (first, last))
+        rows = ledger.execute("SELECT id FROM checks WHERE id BETWEEN ? AND ?", _bound_ids(start, end))
         return {check_id for (raw,) in rows if not get_key(check_id := from_bytes(raw))}
+
+
+def count_checks_between(logs_dir: Path, start: int, end: int) -> int:
+    """Count the call center's checks requested from `start` to `end` (µs). Raises LedgerUnreadable."""
+    # The seventh byte of an id begins with its UUID version, which is 8 for a named target.
+    query = "SELECT count(*) FROM checks WHERE id BETWEEN ? AND ? AND substr(id, 7, 1) < x'80'"
+    with open_known_ledger(logs_dir) as ledger:
+        return int(ledger.execute(query, _bound_ids(start, end)).fetchone()[0])
+
+
+def _bound_ids(start: int, end: int) -> tuple[bytes, bytes]:
+    return to_bytes(new_id(start, 0)), to_bytes(new_id(end + 1, 0))
 
 
 def align_clock(trails: Mapping[str, Trail], requests: Iterable[records.Record]) -> dict[str, Trail]:

@@ -27,7 +27,7 @@ def _format_significant(value: float) -> str:
     return decimal(value, places)
 
 
-def round_share(good: int, total: int, targets: Iterable[float] = (0.99,)) -> float:
+def round_share(good: float, total: int, targets: Iterable[float] = (0.99,)) -> float:
     """Round a share for `percent` as `test_monitor.py` does: to the nearest 0.01 %, but not up to a target or 100 %."""
     exact = good / total
     rounded = round(round(100 * good / total, 2) / 100, 4)

@@ -163,7 +163,7 @@ def conclude_run(
         if not (folder / RECONCILIATION).exists():  # otherwise its notes name the cause
             plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
     if isinstance(evidence, SuiteEvidence):
-        plan |= evidence.find_problems(folder, run_records)
+        plan |= evidence.find_problems(folder, run_records) | evidence.find_surplus_checks(run_records)
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], run_events = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write_events(folder, run_events)

@@ -11,8 +11,10 @@ import requests
 from playwright.sync_api import sync_playwright
 
 from benchmarks.contestants.hooked import copy_project
+from comun.installation import ROOT
 from monitor.serving.threads import THREADS
 from tests.acceptance.conftest import launching
+from tests.support import forks
 from tests.support.browser import find_browser
 from tests.support.waiting import free_port, missing, wait_until
 
@@ -159,6 +161,15 @@ def test_an_edit_of_the_view_applies_to_a_plain_check(launch_suite, tmp_path):
     suite = launch_suite(**edited(tmp_path / "project", replace=edit)).wait_ready()
     response = get(f"{suite.url}/status")
     assert (response.status_code, response.headers["X-Path"]) == (202, "/status")
+
+
+def test_a_view_that_makes_two_checks_for_a_request_is_reported(launch_suite, tmp_path):
+    line = "        check_id = await enqueue_check()\n"
+    suite = launch_suite(**edited(tmp_path / "project", replace=(line, line * 2))).wait_ready()
+    load = [sys.executable, "-m", "experimento", "load", "--threads", "5", "--requests", "4", "--pause", "0"]
+    report = forks.run(load, cwd=tmp_path, env=suite.env | {"PYTHONPATH": str(ROOT)}).stdout
+    assert "hubo 20 consultas más que peticiones" in report
+    assert suite.lines("call_center_status.txt") == 40
 
 
 def test_decorators_hooks_signals_and_middleware_see_a_plain_check(url):

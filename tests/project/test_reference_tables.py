@@ -3,6 +3,7 @@
 import pytest
 
 from comun.i18n.language import use_language
+from experimento.supervision import shipped_code
 from tools import reference
 
 TEXT = {"en": "a text", "es": "un texto"}
@@ -14,6 +15,11 @@ def test_every_table_is_in_one_page_and_up_to_date(language: str) -> None:
     names = [found[2] for text in pages.values() for found in reference.GENERATED.finditer(text)]
     assert sorted(names) == sorted(reference.TABLES)
     assert [page.name for page, text in pages.items() if page.read_text(encoding="utf-8") != text] == [], "make tables"
+
+
+@pytest.mark.extended  # so that a student's own edit does not fail `make test`
+def test_the_digests_of_the_roles_code_are_up_to_date() -> None:
+    assert shipped_code.DIGESTS.read_text(encoding="utf-8") == shipped_code.render_digests(), "make tables"
 
 
 @pytest.mark.parametrize(

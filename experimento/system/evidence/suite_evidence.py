@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 from rich.console import Console
 
 from comun import store
-from comun.config.settings import Settings
+from comun.config.settings import Settings, is_configured
 from comun.config.targets import DEFAULT
 from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
@@ -33,6 +33,7 @@ from experimento.runs.models import Reconciliation
 from experimento.runs.records import Record
 from experimento.supervision import event_log, external_workers, provenance, running
 from experimento.supervision.running import Running
+from experimento.supervision.shipped_code import list_edited_files
 from experimento.system.evidence.delivery import MonitorResults, WorkerWatch, wait_for_checks, wait_for_delivery
 from experimento.system.evidence.monitor_api import MonitorApi, MonitorState
 from experimento.system.file.schema import Put
@@ -83,6 +84,7 @@ class SuiteEvidence:
         if doubt := self._doubt_ledger(suite):
             with suppress(SuiteNotLocal):
                 return ask_monitor(doubt)
+        watch.deadline = self._find_deadline()
         interrupted = wait_for_delivery(suite, ids, longest=longest, console=console, watch=watch)
         if not interrupted and (doubt := self._doubt_ledger(suite, ids)):
             with suppress(SuiteNotLocal):
@@ -93,7 +95,7 @@ class SuiteEvidence:
         run_folder.add_later_ends(reconciliation, ledger_trails)
         trails.write_trails(folder, ledger_trails)
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
-        return {"interrupted": interrupted, **self._describe_receptor()}
+        return {"interrupted": interrupted, "deadline": watch.deadline, **self._describe_receptor()}
 
     def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
         """Return the `run.json` fields about the parts of the suite that failed in a load, or are not running."""
@@ -119,6 +121,21 @@ class SuiteEvidence:
         # A broken hook also fails the request for the state.
         return {"problems": describe_problems(local_consumers, local_errors)} if local_errors else {}
 
+    def find_surplus_checks(self, requests: Sequence[Record]) -> dict[str, Any]:
+        """Return the `run.json` field that says how many more checks than requests there were; nothing if none."""
+        last_id = next((request.id for request in reversed(requests) if request.id), None)
+        if last_id is None:
+            return {}
+        start = min(request.intended for request in requests)
+        end = max(request.done or request.intended for request in requests)
+        with suppress(SuiteNotLocal, trails.LedgerUnreadable):
+            logs_dir = self._locate().logs_dir
+            is_ledger_of_load = bool(trails.read_ledger_trails(logs_dir, [last_id]))
+            surplus = trails.count_checks_between(logs_dir, start, end) - len(requests)
+            if is_ledger_of_load and surplus > 0:
+                return {"surplus_checks": surplus}
+        return {}
+
     def happened(self, start: int, end: int) -> tuple[str | None, list[Event]]:
         """Return the source of events and the events between `start` and `end` (microseconds).
 
@@ -136,6 +153,12 @@ class SuiteEvidence:
             return "monitor", [event for event in events if start <= event.at <= end]
         except (HttpError, *DECODE_ERRORS):
             return None, []
+
+    def _find_deadline(self) -> float:
+        """Return the CHECK_DEADLINE that this terminal sets, or else that of the suite, which may run in another."""
+        is_set_here = self.settings.check_deadline != Settings().check_deadline or is_configured("CHECK_DEADLINE")
+        state = None if is_set_here else self.api.read_state()
+        return (state and state.deadline) or self.settings.check_deadline
 
     def _ask_monitor(
         self, folder: Path, ids: Sequence[str], why: str, *, longest: float, console: Console, watch: WorkerWatch
@@ -268,6 +291,8 @@ class SuiteEvidence:
         keys: dict[str, Any] = {"receptor_availability": None}
         if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
             return keys
+        if is_local_url(self.url) and (edited_files := list_edited_files()):
+            keys["edited_files"] = edited_files
         with suppress(HttpError, *DECODE_ERRORS):
             receptor = self.api.fetch_json("/api/state")["receptor"]
             if str(receptor.get("model")).lower().startswith(("outages", "schedule")):

@@ -18,7 +18,7 @@ from comun.messages import Hop
 from experimento.cli.trail import command
 from experimento.reconciliation.findings import Kind
 from experimento.reconciliation.verify import reconcile_directory
-from experimento.runs.trails import find_ids_between
+from experimento.runs.trails import count_checks_between, find_ids_between
 from log_manager.ledger import Ledger
 from tests.support.ledger import ROOT, START, read_lines, statuses_of, told_by
 
@@ -57,6 +57,7 @@ def test_a_loads_figures_leave_named_checks_out(ledger, tmp_path):
     report = reconcile_directory(tmp_path, list, [check.id for check in OWN])
     assert (report.clean, report.checks, report.available, report.unavailable, report.notes) == (True, 2, 1, 1, ())
     assert find_ids_between(tmp_path, START, START + 10_000) == {check.id for check in OWN}
+    assert count_checks_between(tmp_path, START, START + 10_000) == len(OWN)
 
 
 def test_a_named_checks_missing_line_is_found(ledger, tmp_path):

@@ -1,4 +1,5 @@
 import json
+import re
 from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
@@ -16,12 +17,14 @@ from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures, compute_share_by_time, measure_run
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
+from experimento.reports.run_report import list_brief_lines, render_text
 from experimento.runs import records, run_folder
 from experimento.runs.events import Event, EventKind
 from experimento.runs.latency import HOPS
 from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
+from experimento.stats.formatting import format_duration
 from experimento.stats.requirements import DEFAULT, parse_requirement
 from tests.support.made_run import START, make_run, reconcile, write_run
 
@@ -164,6 +167,27 @@ def test_the_reported_availability_is_checked_against_the_receptors_setting() ->
     wrong = replace(run, plan={**run.plan, "receptor_availability": 0.99})
     assert judged(wrong)["reported"]["fits"] is False
     assert judged(replace(run, plan={}))["reported"]["fits"] is None
+
+
+@pytest.mark.parametrize("form", ["text", "html"])
+def test_a_difference_is_blamed_on_the_instrument_only_if_the_code_is_unedited(form: str) -> None:
+    run = make_run(1000, available=1.0)
+    assert "revise el instrumento" in formats.render(judged(run), form)
+    edited = formats.render(judged(replace(run, plan={**run.plan, "edited_files": ["monitor/web.py"]})), form)
+    assert "instrumento" not in edited
+    assert "(monitor/web.py)" in edited
+    assert "+10,0 puntos" in edited
+
+
+@pytest.mark.parametrize("requests", [20, 1000])  # inconclusive, and decided
+def test_every_requirement_is_printed_with_its_measured_value(requests: int) -> None:
+    summary = judged(make_run(requests), "service>=99%", "p99<5s", "end_to_end_p99<1us", "lost==0", "masked>=99%")
+    service, latency, end_to_end, _lost, _masked = summary["requirements"]
+    times = [format_duration(item["observed"]) for item in (latency, end_to_end)]
+    values = [percent(service["observed"]), *times, "0", "—"]
+    for text in ("\n".join(list_brief_lines(summary)), render_text(summary, width=200)):
+        assert re.findall("observado: (.*)", text) == values
+    assert re.findall("observado: (.*)", render_text(summary)) == times  # in a pipe, the other reasons have the counts
 
 
 def test_an_answer_after_the_deadline_counts_as_reported_but_not_as_served() -> None:
