@@ -3,13 +3,14 @@
 import json
 import subprocess
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
 
 from experimento.exits import Exit
 from tests.support.manual import Page
 from tests.support.portal import Portal, serving
-from tests.support.waiting import consecutive_ports
+from tests.support.waiting import consecutive_ports, wait_until
 
 ANSWER = ("^Veredicto|^Verdict", None)
 ANY_VERDICT = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE)  # a saturated machine can fail a ping or a request
@@ -90,6 +91,72 @@ def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
         page.replacements["platform-kill"] = "platform-kill --duration 10s --threads 10"
     output = page.run("faults run", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(("^platform-kill:", None))
     assert output.has("lost==0: .* Tabla: runs/|Table: runs/")
+
+
+@contextmanager
+def apply_tactic(page: Page, part: str) -> Iterator[None]:
+    """Make the two edits of a recipe in the receptor, and undo them afterwards."""
+    tasks = page.project.folder / "receptor_de_callcenter/tasks.py"
+    original = tasks.read_text()
+    edited = original.replace(
+        "        answers = dispatcher.answer_checks(checks)\n", page.block("answers = answer_with")
+    )
+
+    def read_ready_pids() -> set[int]:
+        return {process.pid for process in page.project.processes().values() if process.state == "ready"}
+
+    earlier_pids = wait_until(lambda: len(pids := read_ready_pids()) == len(page.project.processes()) and pids, 60)
+    tasks.write_text(f"{edited}\n\n{page.block(part)}")
+    wait_until(lambda: len(read_ready_pids() - earlier_pids) == len(earlier_pids) - 1, 60)  # all but the broker
+    yield
+    tasks.write_text(original)
+    if page.is_written:  # otherwise the next edit follows at once
+        earlier_pids = read_ready_pids()
+        wait_until(lambda: len(read_ready_pids() - earlier_pids) == len(earlier_pids) - 1, 60)
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.page("extending", sections=["Add an availability tactic"])
+def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> None:
+    ready = "Todo listo|Ready after"
+    verdict = ("^[✓✕]", "^Veredicto|^Verdict")
+    checklist = ("^Veredicto|^Verdict", "^$"), ("", "^$")
+    if not page.is_written:  # the simulated tests show that these requirements can fail
+        page.skip("reported", "end_to_end", "receptor-down")
+        page.replacements |= {
+            "--rate 100/s": "--rate 100/s --duration 12s",
+            "'reported>=99%'": "'reported>=98%' --pause 0",
+        }
+    page.start("up --reload", ready).keep()
+
+    if page.is_written:
+        page.run("reported", Exit.NOT_MET).keep(verdict)
+    with apply_tactic(page, "_retry"):
+        retried = page.run("reported").keep(("editado|edited", "^Veredicto|^Verdict"))
+    assert retried.has(r"\(receptor_de_callcenter/tasks\.py\)")
+    assert not retried.has("instrument")
+
+    page.run("hang=100%").keep()
+    if page.is_written:
+        page.run("end_to_end", Exit.NOT_MET).keep(verdict)
+    with apply_tactic(page, "open_until"):
+        page.run("end_to_end").keep(verdict)
+    page.run("receptor set").keep()
+
+    if page.is_written:
+        page.run("receptor-down", Exit.NOT_MET).keep(*checklist)
+    with apply_tactic(page, "fresh_until"):
+        page.run("receptor-down").keep(*checklist)
+    page.project.stop()
+
+    page.start("CHECK_DEADLINE", ready).keep()
+    page.run("callcenter-pause", Exit.NOT_MET).keep(*checklist)
+    page.project.stop()
+    page.save("spare.toml", "[services.spare]")
+    page.start("spare.toml", ready).keep()
+    # On a saturated machine, other checks miss so short a deadline too.
+    page.run("callcenter-pause", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(*checklist)
+    assert "Consultas respondidas" in page.project.read("var/logs/spare.log")
 
 
 @pytest.mark.page("extending", sections=["Configuring the receptor"])
