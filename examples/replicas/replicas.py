@@ -55,28 +55,33 @@ class Service:
 
     is_corrupt = False
 
+    def __init__(self, name: str) -> None:
+        self.name = name
+
     def answer(self, path: str, query: str) -> Reply:
         raise NotImplementedError
 
 
 class Replica(Service):
-    """Multiplies two numbers."""
+    """Multiplies two numbers, and signs the answer."""
 
     def answer(self, path: str, query: str) -> Reply:
         try:
             a, b = (int(parse_qs(query)[name][0]) for name in "ab")
         except (KeyError, ValueError):
             return 400, {"detail": "expected ?a=6&b=7"}
-        return 200, {"product": a * b + self.is_corrupt}
+        return 200, {"product": a * b + self.is_corrupt, "replica": self.name}
 
 
 class Gateway(Service):
     """Answers /failover with the first replica that responds, and /vote with the majority of the three.
 
     /single has no redundancy: it asks only the first replica. The gateway also relays the monitor's states at /monitor.
+    Each answer names its replica, and so does gateway.log. In a vote, it is the one that completed the majority.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
         self._pool = ThreadPoolExecutor(300)
 
     def answer(self, path: str, query: str) -> Reply:
@@ -85,7 +90,7 @@ class Gateway(Service):
         if path in ("/failover", "/single"):
             for name in REPLICAS if path == "/failover" else REPLICAS[:1]:
                 if answer := call(name, f"/multiply?{query}"):
-                    return 200, answer
+                    return self._relay(answer)
             return 503, {"detail": "no replica responds"}
         if path != "/vote":
             return 404, {"detail": "expected /vote, /failover, /single or /monitor"}
@@ -94,17 +99,22 @@ class Gateway(Service):
             if answer := future.result():
                 votes[answer["product"]] += 1
                 if votes[answer["product"]] == 2:
-                    return 200, answer
+                    return self._relay(answer)
         return 503, {"detail": "no majority"}
+
+    def _relay(self, answer: dict[str, Any]) -> Reply:
+        print(f"{time.strftime('%H:%M:%S')} {answer['replica']} answered\n", end="", flush=True)
+        return 200, answer
 
 
 class Monitor(Service):
     """Pings each replica once a period. It logs each change of state, and answers with the current states."""
 
-    def __init__(self) -> None:
+    def __init__(self, name: str) -> None:
+        super().__init__(name)
         self._states = dict.fromkeys(REPLICAS, "unknown")
-        for name in REPLICAS:
-            threading.Thread(target=self._watch, args=(name,), daemon=True).start()
+        for replica in REPLICAS:
+            threading.Thread(target=self._watch, args=(replica,), daemon=True).start()
 
     def answer(self, path: str, query: str) -> Reply:
         return 200, dict(self._states)
@@ -131,7 +141,7 @@ class Server(socketserver.ThreadingTCPServer):
 
 def serve(name: str) -> None:
     """Run one service in this process."""
-    service = {"gateway": Gateway, "monitor": Monitor}.get(name, Replica)()
+    service = {"gateway": Gateway, "monitor": Monitor}.get(name, Replica)(name)
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self) -> None:

@@ -9,14 +9,16 @@ import numpy as np
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
-from experimento.judgement.masking import DEFAULT_HOLD, flag_during_faults, list_fault_spans
+from experimento.judgement.masking import DEFAULT_HOLD, list_fault_spans
 from experimento.judgement.measures import Measures, compute_share_by_time, count_unknown_outcomes, measure_run
+from experimento.judgement.periods import split_by_fault
 from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs.latency import END_TO_END
+from experimento.runs.models import FaultTimes
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import Flags, Floats
+from experimento.stats.intervals import Flags
 from experimento.stats.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Estimate, estimate_rate
 
@@ -58,6 +60,7 @@ class FaultResult:
     summary: Mapping[str, Any] = field(default_factory=dict)  # the run summary, as in `load` and `report`
     watched: int | None = None  # how long the load continued after the undo; negative if it stopped earlier
     undecided: int = 0  # requests whose end is unknown, or that a limit of the load generator ended
+    times: FaultTimes | None = None  # what divided the run into the three phases
 
     @property
     def broken(self) -> bool:
@@ -82,19 +85,16 @@ def measure_result(
     repetition, "after" includes the pauses between repetitions, and the recovery is the slowest one.
     """
     requirements = read_requirements(run)
-    summary = summarize(run, requirements)
+    times: FaultTimes = {"injected": injected, "undone": undone, "back": back, "ended": dict(ended or {})}
+    summary = summarize(replace(run, fault_times=times), requirements)
     if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure_run(run)
-    during_end = max(undone, injected + WINDOW, back or 0)
-    before = _compute_end_times(run, measures, ended or {}) < injected
-    after = measures.intended >= during_end
+    periods = split_by_fault(run, measures, times)
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
     recovered = measure_recovery(_discount_stalls(run, measures), injected, undone, required)
     if run.observations is not None and (spans := list_fault_spans(run)):
-        before = measures.done < spans[0][0]
-        after = ~before & ~flag_during_faults(run, measures)
         earlier = [
             measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
             for (start, end), (following, _end) in pairwise(spans)
@@ -105,10 +105,10 @@ def measure_result(
         name=fault.name,
         injected=injected,
         undone=undone,
-        before=_measure_phase(run, measures, before & ~after),
-        during=_measure_phase(run, measures, ~before & ~after),
-        after=_measure_phase(run, measures, after),
-        whole=_measure_phase(run, measures, np.ones(len(after), bool)),
+        before=_measure_phase(run, measures, periods.before),
+        during=_measure_phase(run, measures, periods.during),
+        after=_measure_phase(run, measures, periods.after),
+        whole=_measure_phase(run, measures, np.ones(len(measures.served), bool)),
         accepted=int(measures.accepted.sum()),
         lost=_count_finding(accounting, "lost"),
         duplicated=_count_finding(accounting, "duplicated"),
@@ -121,6 +121,7 @@ def measure_result(
         summary=summary,
         watched=max((record.intended for record in run.records), default=0) - undone,
         undecided=count_unknown_outcomes(run, measures) + sum(record.client_limit for record in run.records),
+        times=times,
     )
 
 
@@ -167,17 +168,6 @@ def _is_recovered(fault: Fault, outcome: FaultResult) -> bool | None:
     if outcome.undecided or outcome.summary.get("gaps"):  # requests with an unknown end look like failures
         return None
     return None if outcome.recovery is None and outcome.watched is not None and outcome.watched < limit else False
-
-
-def _compute_end_times(run: Run, measures: Measures, ended: Mapping[str, int]) -> Floats:
-    """Return when each request ended (microseconds); infinity for one that was accepted and has no known end.
-
-    A task that was running when its worker was killed never ends: it belongs to the fault, whenever it was accepted.
-    """
-    known_ends = np.array([ended.get(record.id or "", np.inf) for record in run.counted], float)
-    finished = measures.intended + measures.stages[END_TO_END]
-    is_open = measures.accepted & ~measures.answered & run.reconciled
-    return np.where(is_open, known_ends, np.fmax(finished, measures.done))
 
 
 def find_longest_wait(records: Sequence[Record]) -> int:

@@ -1,12 +1,8 @@
 """Build the report of one or more faults as a document, and serialise it as JSON."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, cast
-
-import numpy as np
-from numpy.typing import NDArray
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
@@ -17,9 +13,9 @@ from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
+from experimento.faults.timeline_plot import build_timeline
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.masking import adds_too_many, list_fault_spans
-from experimento.judgement.measures import measure_run
+from experimento.judgement.masking import adds_too_many
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.wording import (
@@ -57,67 +53,14 @@ from experimento.output.document import (
 from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
-from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
+from experimento.reports.plots import build_detection_plot
 from experimento.reports.run_report import get_headline
+from experimento.reports.value_counts import build_value_section
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import Flags, Floats
 from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_ERROR = 600  # characters
-_SLOTS = 120  # most columns
-_PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
-
-
-def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
-    """Return the axes, the periods of the fault, and each column's served, unavailable and unserved requests."""
-    if played.run is None or played.result is None:
-        return None
-    measures = measure_run(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
-    start = int(measures.intended[0])
-    span = max(1, int(measures.intended[-1]) - start)
-    columns = min(_SLOTS, max(10, len(measures.intended) // _PER_SLOT))
-    unavailable = measures.served & measures.answered & ~measures.available
-    # Each layer is drawn over the one before it, from the axis up.
-    layers = {
-        "served": np.ones(len(measures.intended), bool),
-        "unavailable": unavailable | ~measures.served,
-        "unserved": ~measures.served,
-    }
-    rates = {name: _compute_rates(measures.intended - start, flags, span, columns) for name, flags in layers.items()}
-    if not unavailable.any():
-        del rates["unavailable"]
-    high = float(rates["served"].max()) or 1.0
-    is_repeated = played.run.observations is not None
-    spans = (list_fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
-    return {
-        "x": [(scale_to_axis(tick, span / 1e6), format_setting(tick)) for tick in choose_ticks(span / 1e6)],
-        "y": [(100 - scale_to_axis(tick, high), format_setting(tick)) for tick in choose_ticks(high, 3)],
-        "columns": [
-            (
-                scale_to_axis(slot, columns),
-                [(name, scale_to_axis(float(rate[slot]), high)) for name, rate in rates.items()],
-            )
-            for slot in range(columns)
-        ],
-        "column": round(90 / columns, 2),
-        "spans": [(scale_to_axis(first - start, span), scale_to_axis(last - start, span)) for first, last in spans],
-        "has_unavailable": "unavailable" in rates,
-        "seconds": round(span / 1e6),
-    }
-
-
-def _compute_rates(times: NDArray[np.int64], flags: Flags, span: int, columns: int) -> Floats:
-    """Return the flagged requests per second in each column. `times` and `span` are microseconds.
-
-    A request is spread over the time until the next one. Whole requests would give a constant rate as 8, 8, 9, 8, 8, 9.
-    """
-    earlier_requests: Floats = np.cumsum(flags, dtype=float) - flags
-    requests_at_borders = np.interp(np.linspace(0, span, columns + 1), times, earlier_requests)
-    requests_at_borders[0] = 0  # several may start at the first instant
-    return np.diff(requests_at_borders) * columns / (span / 1e6)
-
-
 # A page splits the table, so that it fits.
 _SERVICE_COLUMNS = (0, 1, 2, 3, 9)
 _REQUEST_COLUMNS = (0, 4, 5, 6, 7, 8)
@@ -512,7 +455,8 @@ def build_progress(fault_run: FaultRun, *, for_programs: bool) -> Document:
         *list_detection_lines(fault_run, for_programs=for_programs),
         *finding_texts.format_findings(get_diagnoses(fault_run)),
     ]
-    return [Bullets([Item(format_summary_line(fault_run), details)])]
+    value_counts = build_value_section(_get_summary(fault_run).get("count_by"))
+    return [Bullets([Item(format_summary_line(fault_run), details)]), *value_counts]
 
 
 def _build_fault_section(fault_run: FaultRun) -> Section:
@@ -527,6 +471,7 @@ def _build_fault_section(fault_run: FaultRun) -> Section:
     if timeline := build_timeline(fault_run):
         blocks.append(page.draw("plots.html", "fault_timeline", timeline))
     blocks.append(Facts([(title, _quote(text)) for title, text in list_measured_rows(summary)]))
+    blocks += build_value_section(summary.get("count_by"))
     blocks.append(
         Section(_("Causas y remedios"), [Bullets(finding_texts.list_finding_items(get_diagnoses(fault_run)))])
     )
@@ -662,7 +607,9 @@ def _serialise_result(result: FaultResult) -> dict[str, Any]:
     parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
     names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
     judged_fields = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
-    judged_fields |= {name: result.summary[name] for name in ("masked", "detection") if name in result.summary}
+    judged_fields |= {
+        name: result.summary[name] for name in ("masked", "detection", "count_by") if name in result.summary
+    }
     return {**{name: getattr(result, name) for name in names}, **judged_fields} | {
         name: {
             "good": part.service.good,

@@ -374,6 +374,34 @@ class Incidents(TypedDict):
     list: list[IncidentEntry]
 
 
+class Tally(TypedDict):
+    """A number of requests, and how many of them were not served."""
+
+    count: int
+    unserved: int
+
+
+class ValueRow(TypedDict):
+    """The requests whose responses had one value, or lacked one for the same reason."""
+
+    value: str | None
+    no_value: str | None  # a `NoValue` value, if `value` is None
+    whole: Tally
+    periods: NotRequired[dict[str, Tally]]  # "before", "during" and "after"; absent without a fault
+    steps: list[int]  # its requests in each equal part of the span
+    unserved_steps: list[int]
+
+
+class ValueCounts(TypedDict):
+    """The requests counted by `[request] count_by`. Each request is in exactly one row."""
+
+    pointer: str
+    start: int  # the first intended time
+    span: int  # from then to the last
+    faults: list[list[int]]  # the start of each injection and the end of its undo
+    rows: list[ValueRow]
+
+
 class Summary(TypedDict):
     """`summary.json`: the verdict on a run and every figure behind it."""
 
@@ -398,3 +426,4 @@ class Summary(TypedDict):
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     detection: NotRequired[Detection]  # absent unless a fault was repeated
     incidents: NotRequired[Incidents]  # absent if there were none
+    count_by: NotRequired[ValueCounts]  # absent unless the experiment file has that key

@@ -57,6 +57,7 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
+from experimento.judgement.value_counts import count_values
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
@@ -196,6 +197,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         summary["masked"] = _summarize_masking(run, measures, requests, unseen_fault)
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
+    if value_counts := count_values(run):
+        summary["count_by"] = value_counts
     if incidents := find_incidents(run, measures):
         summary["incidents"] = incidents
         was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])

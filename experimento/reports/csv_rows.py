@@ -9,6 +9,7 @@ from comun.text import csv_cell
 from experimento.judgement import wording
 from experimento.judgement.models import Summary
 from experimento.reports.detection import iter_csv_sections
+from experimento.reports.value_counts import iter_value_csv_sections
 from experimento.runs.run_folder import ENDS, FINDINGS
 
 _NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always in English
@@ -63,7 +64,7 @@ def render_csv(summary: Summary) -> str:
         writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
     for stage, row in summary["latency"].items():
         writer.writerows(_to_csv_rows("latency", stage, row))
-    for section in iter_csv_sections(summary):
+    for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
         writer.writerows(_to_csv_rows(*section))
     return out.getvalue()
 

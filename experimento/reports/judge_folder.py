@@ -14,7 +14,7 @@ from experimento.judgement.models import Summary
 from experimento.judgement.summary import summarize
 from experimento.reports import formats as report
 from experimento.runs import records, run_folder
-from experimento.runs.models import RunPlan
+from experimento.runs.models import FaultTimes, RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
 from experimento.stats.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
@@ -65,6 +65,17 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
         message = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
         raise report.ReportUnwritable(message) from exc
     return summary
+
+
+def store_fault_times(folder: Path, run: Run, times: FaultTimes | None) -> None:
+    """Judge a run with `count_by` again, with the times of its single fault, and keep them for later reports.
+
+    The load does not know when a killed process was back, so its own "during" may end too early.
+    """
+    if times is None or run.observations is not None or "count_by" not in run.plan:
+        return
+    records.write_document(folder / records.FAULT_TIMES, times)
+    judge_folder(folder, ())
 
 
 def _check_summary(path: Path) -> None:

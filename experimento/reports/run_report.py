@@ -43,6 +43,7 @@ from experimento.reports import advice, run_page
 from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
 from experimento.reports.provenance import list_provenance_rows
 from experimento.reports.run_events import summarize_events
+from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
@@ -74,6 +75,7 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
         Section(_("Causas y remedios"), [Bullets(findings)]),
         _build_detection(summary, for_programs=for_programs),
         OnPage(availability, [Paragraph([*sums, *_describe_availability(summary)])]),
+        *build_value_section(summary.get("count_by")),
         _build_timeline(summary),
         _build_latencies(summary),
         OnPage([] if is_answers_only(summary) else [run_page.build_trails(summary)]),

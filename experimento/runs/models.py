@@ -81,6 +81,7 @@ class RunPlan(TypedDict, total=False):
     request: Text | None
     system_options: list[Text]  # the options of `load` that select this system, without secrets
     status_only: bool  # the content of the responses was not checked
+    count_by: Text  # the JSON pointer whose value each record has
     independent_tasks: list[Text]  # published during the load without a request's id, and not accounted for
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
@@ -178,6 +179,17 @@ class RecordLine(TypedDict):
     client_limit: NotRequired[bool | None]
     lag: NotRequired[Integer | None]
     partly_read: NotRequired[bool | None]
+    value: NotRequired[Text | None]
+    no_value: NotRequired[Text | None]
+
+
+class FaultTimes(TypedDict):
+    """`fault-times.json`: the times that divide a run into before, during and after its single fault."""
+
+    injected: Integer
+    undone: Integer
+    back: Integer | None  # the killed or restarted process worked again; None: never; 0: there is no such process
+    ended: dict[Text, Integer]  # the known end times of unanswered requests, by id
 
 
 class TrailLine(TypedDict):

@@ -30,8 +30,10 @@ RUNS = Path("runs")  # default parent of the run folders
 RECORDS = "records.jsonl"  # a run from several load machines has one `records-<worker>.jsonl` each
 PLAN = "run.json"  # the requested load, its timing and the generator's health
 RECONCILIATION = "reconciliation.json"  # the result of reconciling the run's checks
+FAULT_TIMES = "fault-times.json"  # only in a run with `count_by` and a single fault
 VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences instead of message codes
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
+_ENCODER = json.JSONEncoder(ensure_ascii=False)  # `json.dumps` would make one for each record
 _LINES_PER_CHECK = 1_000  # between checks of the free memory
 _LONG_LINE = 500  # bytes
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
@@ -55,6 +57,18 @@ class RequestOutcome(StrEnum):
     UNKNOWN = "unknown"  # sent, and no answer within the time allowed: the check may exist
 
 
+class NoValue(StrEnum):
+    """Why a request is not counted under a value of `[request] count_by`. Reports list the reasons in this order."""
+
+    OTHER = "other"  # the run has too many different values to store or list this one
+    NOT_SCALAR = "not_scalar"  # the pointer leads to an object or an array
+    ABSENT = "absent"  # the body is JSON, and has nothing at the pointer
+    NOT_JSON = "not_json"
+    UNREAD = "unread"  # the client did not read the whole body
+    UNRECORDED = "unrecorded"  # the record was merged from a load without `count_by`
+    NO_RESPONSE = "no_response"
+
+
 class Record(NamedTuple):
     """One intended request; times are microseconds since the epoch, UTC."""
 
@@ -69,6 +83,8 @@ class Record(NamedTuple):
     client_limit: bool = False  # a limit of the load generator ended it: it is no evidence for or against the service
     lag: int = 0  # microseconds of its latency that the load generator caused; 0 if negligible
     partly_read: bool = False  # it counts as accepted, but the client left before the end of the response
+    value: str | None = None  # what `[request] count_by` points to in the response, masked and cut
+    no_value: NoValue | None = None  # with `count_by`, why the response has no `value`
 
     @property
     def lateness(self) -> int:
@@ -88,7 +104,7 @@ class Record(NamedTuple):
                 del fields[name]
         if self.reason:
             fields["reason"] = stored_messages.encode(self.reason)
-        return json.dumps(fields, ensure_ascii=False) + "\n"
+        return _ENCODER.encode(fields) + "\n"
 
     @classmethod
     def from_line(cls, line: str) -> Self:
@@ -96,6 +112,8 @@ class Record(NamedTuple):
         fields = DECODER.decode(line)
         validate(fields, RecordLine)
         fields["outcome"] = RequestOutcome(fields["outcome"])
+        if fields.get("no_value") is not None:
+            fields["no_value"] = NoValue(fields["no_value"])
         return cls(**fields)
 
 

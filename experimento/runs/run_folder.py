@@ -13,7 +13,7 @@ from experimento.runs import detection, events, records, trails
 from experimento.runs.detection import Injection, MonitorIncident, Observations
 from experimento.runs.events import Event
 from experimento.runs.latency import HOPS
-from experimento.runs.models import End, FindingKind, Reconciliation, RunPlan
+from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
 from experimento.runs.trails import Trail
 
@@ -37,6 +37,7 @@ class Run:
     observations: Observations | None = None  # None: no fault was repeated
     incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
     injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
+    fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
 
     @property
     def deadline(self) -> float:
@@ -108,7 +109,8 @@ def read_run(path: Path) -> Run:
         run_trails = _remove_clock_steps(run_trails, requests, step)
     observed = events.read_events(folder), detection.read_observations(folder), detection.read_incidents(folder)
     injection = records.read_model(folder / detection.INJECTION, Injection)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection)
+    fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times)
 
 
 def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

@@ -21,6 +21,7 @@ from experimento.account.structure import DeclaredTask
 from experimento.system.file import env_file, expansion, shell
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import DEFAULT_BROKER, Experiment
+from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.request_fields import list_fields, select_fields
 
@@ -175,6 +176,8 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
             select_fields(list_fields(tables.put, path.resolve().parent), tables.put.vary)
         except ConfigurationError as exc:
             raise file.make_error([(("put", "vary"), str(exc))]) from exc
+    if names_credential(tables.request.count_by):
+        file.warn(("request", "count_by"), _("parece nombrar una credencial, así que sus valores se cuentan como ***"))
     return System(path, tables, tuple(file.secrets))
 
 

@@ -23,6 +23,7 @@ from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
 from experimento.system.request import answers
 from experimento.system.request.answers import REASON_KEPT, Answer, describe_client_limit
+from experimento.system.request.counted_value import ValueReader
 from experimento.workload.transports.http import HttpTransport, HttpTransportFactory
 
 GRACE = 2.0  # seconds to wait for a service that publishes after it has answered
@@ -128,6 +129,7 @@ class LoadClient:
         self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
         place = self._request_table.id
         self._publications = Publications(system.journals, place.task, place.within) if place and place.task else None
+        self._value_reader = ValueReader(pointer) if (pointer := self._request_table.count_by) else None
         self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
         self._idle_transports = lines
@@ -209,6 +211,8 @@ class LoadClient:
         limited = outcome is RequestOutcome.UNKNOWN
         lag = lag if lag > LATE else 0
         record = Record(request_id, intended, sent, done, outcome, answer.code, why, client_limit=limited, lag=lag)
+        if self._value_reader:
+            record = self._value_reader.add_value(record, answer)
         if answer.is_partly_read and outcome is RequestOutcome.ACCEPTED:
             return record._replace(partly_read=True)
         return record

@@ -17,6 +17,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, joined
+from comun.secrets import mask
 from experimento.exits import Exit
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.models import Summary
@@ -266,6 +267,7 @@ def _describe_model(model: ClosedModel | OpenModel, outage: DeclaredOutage | Non
 
 def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
     """Return the `run.json` fields that are known before the first request."""
+    count_by = order.system.tables.request.count_by
     return {
         "version": records.VERSION,
         "url": order.system.shown_url,
@@ -275,6 +277,7 @@ def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
         "requirements": [requirement.text for requirement in order.requirements],
         **({"maintenance": order.maintenance} if order.maintenance else {}),
         **({"clock_step": order.clock_step} if order.clock_step else {}),
+        **({"count_by": mask(count_by)} if count_by else {}),
         "sequential": order.until_decided is not None,
         "warnings": _warn_about_maintenance(order),
     }

@@ -265,6 +265,9 @@ def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tac
     assert all(part in (folder / "faults.html").read_text() for part in (f"/{tactic} · 10 ", "componente: replica-1"))
     assert ("respuesta incorrecta" in reasons) == (tactic == "failover"), done.stdout
     assert (summary["masked"]["ratio"] > 0.5) == (tactic == "vote")
+    answers = {row["value"]: row["periods"]["during"] for row in summary["count_by"]["rows"]}
+    assert any(tally["unserved"] for tally in answers.values()) == (tactic == "failover")
+    assert (list(answers) == ["replica-1"]) == (tactic == "failover")
 
 
 def test_the_monitor_of_the_example_detects_a_paused_replica(terminal, replicas):
@@ -275,6 +278,9 @@ def test_the_monitor_of_the_example_detects_a_paused_replica(terminal, replicas)
     (folder,) = terminal.runs.iterdir()
     (row,) = read(folder / "faults.json")["faults"]
     assert row["detection"]["failures"]["seen"] == row["detection"]["recoveries"]["seen"] == 2, done.stdout
+    for period in ("before", "during", "after"):
+        assert sum(entry["periods"][period]["count"] for entry in row["count_by"]["rows"]) == row[period]["total"]
+    assert row["count_by"] == read(folder / "replica-1-pause" / "latest" / "summary.json")["count_by"]
 
 
 def test_the_suites_monitor_detects_the_receptors_outages_and_the_report_has_its_incidents(terminal):

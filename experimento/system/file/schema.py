@@ -249,6 +249,15 @@ class Request(Table):
     id: Id | None = None
     """If omitted, the load generator creates the id and `[put]` must send it."""
     known_as: Names | None = None
+    count_by: Pointer = ""
+    """JSON pointer, such as `/replica`. Reports count the responses by the value that they have there."""
+
+    @field_validator("count_by")
+    @classmethod
+    def _has_valid_escapes(cls, pointer: str) -> str:
+        if re.search("~(?![01])", pointer):
+            raise ValueError(_("en un puntero, «~» se escribe ~0, y una «/» dentro de un nombre, ~1"))
+        return pointer
 
     @property
     def checks_content(self) -> bool:
@@ -564,6 +573,8 @@ class Experiment(Table):
             )
         if self.put.task and self.app is None:
             yield _("una tarea se envía al broker de [app], y falta esa tabla")
+        if self.put.task and self.request.count_by:
+            yield _("«count_by» lee el cuerpo de la respuesta, y una tarea no tiene: use «url» o «command» en [put]")
         if self.request.id and self.request.id.task and self.app is None:
             yield _("«{one}» necesita «{other}»", one="request.id.task", other="[app]")
         yield from self._find_uncaptured()

@@ -1,0 +1,51 @@
+"""Read the value that `[request] count_by` points to in each response, in a form that is safe to store and show."""
+
+import json
+
+from celery_accounting.secret_patterns import is_secret_field
+from comun.http.conditions import MISSING, parse_json, split_pointer, value_at
+from comun.secrets import MASK
+from comun.text import clean
+from experimento.runs.records import NoValue, Record
+from experimento.system.request.answers import Answer
+
+LONGEST_VALUE = 60  # characters
+MOST_STORED = 200  # different values in one run; a pointer to an id would otherwise copy every id
+
+
+def names_credential(pointer: str) -> bool:
+    """Return whether any step of a pointer is named like a secret, as in `/access_token` or `/password/value`."""
+    return any(map(is_secret_field, split_pointer(pointer)))
+
+
+class ValueReader:
+    """Add each response's value to its record. Use one reader for a whole run."""
+
+    def __init__(self, pointer: str) -> None:
+        self._pointer = pointer
+        self._is_credential = names_credential(pointer)
+        self._stored = set[str]()
+
+    def add_value(self, record: Record, answer: Answer) -> Record:
+        """Return the record with the response's value, or with the reason why it has none."""
+        value = self._read_value(answer)
+        if isinstance(value, NoValue):
+            return record._replace(no_value=value)
+        if value not in self._stored and len(self._stored) >= MOST_STORED:
+            return record._replace(no_value=NoValue.OTHER)
+        self._stored.add(value)
+        return record._replace(value=value)
+
+    def _read_value(self, answer: Answer) -> str | NoValue:
+        """Return a string as it is, and another scalar as JSON spells it. So `1` and `"1"` are one value."""
+        document = parse_json(answer.body, MISSING)
+        if document is MISSING:
+            return NoValue.UNREAD if answer.unread or answer.is_partly_read else NoValue.NOT_JSON
+        value = value_at(document, self._pointer, MISSING)
+        if value is MISSING:
+            return NoValue.ABSENT
+        if isinstance(value, dict | list):
+            return NoValue.NOT_SCALAR
+        if self._is_credential:
+            return MASK
+        return clean(value if isinstance(value, str) else json.dumps(value), LONGEST_VALUE)
