@@ -249,19 +249,20 @@ def format_p99(stage: Mapping[str, Any]) -> str:
     return format_latency(stage["p99"]) if "p99" in stage else "—"
 
 
-def _compute_throughput(run: FinishedRun) -> float:
-    """Return the throughput of successful requests, per second."""
+def _compute_throughput(run: FinishedRun) -> float | None:
+    """Return the throughput of successful requests, per second; None if it was not measured."""
     seconds = run.summary["run"]["seconds"]
-    return run.summary["service"]["good"] / seconds if seconds else 0.0
+    service = run.summary["service"]
+    return service["good"] / seconds if seconds and service["ratio"] is not None else None
 
 
 def fit_probes(done: Sequence[FinishedRun], found: Capacity, by: str) -> Scalability | None:
     """Fit the universal scalability law. Returns None for a search by rate, or if no fit is possible."""
-    return (
-        fit_scalability([probe.load for probe in found.probes], [_compute_throughput(run) for run in done])
-        if by == "threads"
-        else None
-    )
+    if by != "threads":
+        return None
+    points = zip(found.probes, map(_compute_throughput, done), strict=True)
+    measured = [(probe.load, throughput) for probe, throughput in points if throughput is not None]
+    return fit_scalability([load for load, _throughput in measured], [throughput for _load, throughput in measured])
 
 
 def serialise_search(

@@ -31,7 +31,10 @@ def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[
     is significant (fixed-sequence test, Maurer 1995). Hop percentiles are tested only if their primary percentile is
     significant, and share its error level.
     """
-    common = select_common_figures([collect_figures([run]) for run in (*before, *after)])
+    runs = [*before, *after]
+    common = select_common_figures([collect_figures([run]) for run in runs])
+    for unjudged in (collect_figures([run]) for run in runs if run.is_unjudged):  # what it lacks is not infinite
+        common = {key: values for key, values in common.items() if key in unjudged}
     primary_stage = get_primary_stage(common)
     other_stages = len({subject for subject, rank in common if rank and subject != primary_stage})
     significant: dict[

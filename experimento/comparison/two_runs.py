@@ -167,7 +167,7 @@ def get_order_statistics(ordered: Floats, size: int, low: int, high: int) -> Int
 
 def extract_columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]:
     """Return a run's success flags and latencies by name. An unanswered request has infinite latency."""
-    shares = {"service": run.served}
+    shares = {} if run.is_unjudged else {"service": run.served}
     if not run.request:  # only the suite has a receptor
         shares["reported"] = run.available[run.answered]
     times = {stage: np.where(np.isnan(times), inf, times) for stage, times in run.stages.items()}

@@ -10,9 +10,16 @@ import numpy as np
 from experimento.exits import Exit
 from experimento.faults.catalogue import NOTHING, Fault
 from experimento.judgement.masking import DEFAULT_HOLD, list_fault_spans
-from experimento.judgement.measures import Measures, compute_share_by_time, count_unknown_outcomes, measure_run
+from experimento.judgement.measures import (
+    Measures,
+    compute_share_by_time,
+    count_unknown_outcomes,
+    is_wholly_unjudged,
+    measure_run,
+)
 from experimento.judgement.periods import split_by_fault
 from experimento.judgement.summary import summarize
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs.latency import END_TO_END
 from experimento.runs.models import FaultTimes
@@ -35,6 +42,7 @@ class Phase:
     service: Estimate
     by_time: float | None
     unavailable: float | None = None  # the share of the suite's answers that were `No disponible`
+    is_unjudged: bool = False  # it has requests, and the result of none is known
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +61,7 @@ class FaultResult:
     duplicated: int | None
     held: int  # accepted requests still in flight at the end of the run
     unknown: int | None  # checks that were processed although their client saw no acceptance
-    outage: int  # the longest time that any client waited for a request to be accepted
+    outage: int  # the longest time that any client waited for a request to be accepted; 0 in an open load
     recovery: int | None  # from the undo until service is restored and the backlog is gone; None: never
     steady: bool  # every process ready and nothing in flight at the end
     required: float  # the availability target
@@ -110,8 +118,8 @@ def measure_result(
         after=_measure_phase(run, measures, periods.after),
         whole=_measure_phase(run, measures, np.ones(len(measures.served), bool)),
         accepted=int(measures.accepted.sum()),
-        lost=_count_finding(accounting, "lost"),
-        duplicated=_count_finding(accounting, "duplicated"),
+        lost=get_measured_count(accounting, "lost"),
+        duplicated=get_measured_count(accounting, "duplicated"),
         held=accounting["in_flight"] if accounting else 0,
         unknown=unknown,
         outage=find_longest_wait(run.records),
@@ -263,16 +271,9 @@ def _slice_by_time(measures: Measures, start: int, end: int) -> Measures:
 
 
 def _measure_phase(run: Run, measures: Measures, selection: Flags) -> Phase:
-    by_time = compute_share_by_time(measures.intended, measures.served, selection)
+    is_unjudged = is_wholly_unjudged(run, measures, selection)
+    by_time = None if is_unjudged else compute_share_by_time(measures.intended, measures.served, selection)
     available = measures.available[measures.answered & selection]
     has_receptor = "experiment" not in run.plan
     unavailable = float(np.mean(~available)) if has_receptor and len(available) else None
-    return Phase(estimate_rate(measures.served[selection]), by_time, unavailable)
-
-
-def _count_finding(accounting: Mapping[str, Any] | None, kind: str) -> int | None:
-    """Return the count of a finding; None in place of a 0 that the evidence does not support."""
-    if accounting is None:
-        return None
-    number: int = accounting[kind]["count"]
-    return None if not number and (accounting["unknown"] or accounting["partial"]) else number
+    return Phase(estimate_rate(measures.served[selection]), by_time, unavailable, is_unjudged)

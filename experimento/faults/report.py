@@ -15,9 +15,10 @@ from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.faults.timeline_plot import build_timeline
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.masking import adds_too_many
+from experimento.judgement.masking import NOTHING, adds_too_many
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
@@ -113,7 +114,7 @@ def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
         return [name, *["—"] * 9, *_format_detection_cells(played, ranks), describe_verdict(played)]
     figures = [format_count(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
     phases = [format_phase(part) for part in (result.before, result.during, result.after)]
-    times = format_duration(result.outage or None), format_duration(result.recovery)
+    times = format_duration(result.outage or None), format_duration(_get_recovery(played))
     return [name, *phases, *figures, *times, *_format_detection_cells(played, ranks), describe_verdict(played)]
 
 
@@ -124,7 +125,7 @@ def format_count(number: int | None) -> str:
 def format_phase(part: Phase) -> str:
     """Format a phase's availability: by request, with its confidence interval, and by time."""
     service = part.service
-    if service.ratio is None:
+    if service.ratio is None or part.is_unjudged:
         return "—"
     if service.good == service.total:
         return percent(1.0)  # then every moment was served too
@@ -138,7 +139,8 @@ def format_summary_line(played: FaultRun) -> str:
     """Return the verdict and the main figures for a terminal."""
     if (result := played.result) is None:
         return describe_verdict(played)
-    recovery = "—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s"
+    microseconds = _get_recovery(played)
+    recovery = "—" if microseconds is None else decimal(microseconds / 1e6, 1) + THIN + "s"
     if result.lost is None and list_detection_lines(played):
         figures = {"verdict": describe_verdict(played), "service": format_phase(result.whole), "recovery": recovery}
         return _("{verdict} · servicio {service} · recuperación {recovery}", **figures)
@@ -344,6 +346,13 @@ def _name_accounting_problem(fault_run: FaultRun) -> str:
 def _was_injected(fault_run: FaultRun) -> bool:
     detection = _get_summary(fault_run).get("detection")
     return detection is None or bool(detection["repetitions"])
+
+
+def _get_recovery(fault_run: FaultRun) -> int | None:
+    """Return the time to recover; None if it was not seen, or if there was no fault to recover from."""
+    if fault_run.result is None or fault_run.fault.name == NOTHING or not _was_injected(fault_run):
+        return None
+    return fault_run.result.recovery
 
 
 def pick_worst_exit(all_played: Sequence[FaultRun]) -> Exit:
@@ -567,7 +576,7 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
         "shortfalls": played.shortfalls,
         **({"diagnoses": get_diagnoses(played)} if get_diagnoses(played) else {}),
         **({"report": played.report} if played.report else {}),
-        **({} if result is None else _serialise_result(result)),
+        **({} if result is None else _serialise_result(result, _get_recovery(played))),
     }
 
 
@@ -603,21 +612,30 @@ def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[s
     ]
 
 
-def _serialise_result(result: FaultResult) -> dict[str, Any]:
-    parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
-    names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
-    judged_fields = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
-    judged_fields |= {
-        name: result.summary[name] for name in ("masked", "detection", "count_by") if name in result.summary
+def _serialise_result(result: FaultResult, recovery: int | None) -> dict[str, Any]:
+    """Return the figures, with None for those that were not measured."""
+    summary = result.summary
+    return {
+        **{name: getattr(result, name) for name in ("injected", "undone", "accepted", "lost", "duplicated")},
+        "held": result.held or get_measured_count(summary.get("accounting"), "in_flight"),
+        "unknown": result.unknown,
+        "outage": result.outage or None,
+        "recovery": recovery,
+        "steady": result.steady,
+        **{name: summary.get(name, []) for name in ("requirements", "gaps")},
+        **{name: summary[name] for name in ("masked", "detection", "count_by") if name in summary},
+        **{name: _serialise_phase(getattr(result, name)) for name in ("before", "during", "after", "whole")},
     }
-    return {**{name: getattr(result, name) for name in names}, **judged_fields} | {
-        name: {
-            "good": part.service.good,
-            "total": part.service.total,
-            "low": part.service.interval.low if part.service.bounded else None,
-            "high": part.service.interval.high if part.service.bounded else None,
-            "by_time": part.by_time,
-            **({} if part.unavailable is None else {"unavailable": part.unavailable}),
-        }
-        for name, part in parts.items()
+
+
+def _serialise_phase(phase: Phase) -> dict[str, Any]:
+    service = phase.service
+    has_interval = service.bounded and not phase.is_unjudged
+    return {
+        "good": None if phase.is_unjudged else service.good,
+        "total": service.total,
+        "low": service.interval.low if has_interval else None,
+        "high": service.interval.high if has_interval else None,
+        "by_time": phase.by_time,
+        **({} if phase.unavailable is None else {"unavailable": phase.unavailable}),
     }

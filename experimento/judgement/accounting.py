@@ -21,6 +21,7 @@ from experimento.judgement.models import (
     TrailSample,
 )
 from experimento.judgement.requirements import decide_count, make_result
+from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import Sample, StoredFinding
@@ -92,7 +93,6 @@ _BLIND_SPOTS = {
     "unanswered": _ENDS_UNSEEN,
     "in_flight": _ENDS_UNSEEN,
 }
-_FILE_FINDINGS = ("duplicated", "unexpected", "altered")  # in the suite, these compare the two files with the ledger
 _SAMPLES = 20  # maximum samples per kind of finding
 _WRITTEN = (Status.AVAILABLE.text, Status.UNAVAILABLE.text)  # quoted from log files, so never translated
 _RANKS = {name: PERCENTILES[name] for name in ("p50", "p90", "p99")}
@@ -162,6 +162,8 @@ def account_for_checks(run: Run) -> Accounting | None:
         }
     if reconciliation.get("from_monitor"):
         accounting["from_monitor"] = True
+    if unmeasured := list_unmeasured_counts(accounting):
+        accounting["unmeasured"] = unmeasured
     if "diagnoses" in reconciliation:
         accounting["diagnoses"] = [describe_finding(finding) for finding in from_documents(reconciliation["diagnoses"])]
     return accounting
@@ -185,7 +187,7 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
     name = requirement.subject
     counts: Mapping[str, Any] = accounting
     observed = counts[name]["count"] if name in FINDINGS else counts[name]
-    if accounting.get("from_monitor") and name in _FILE_FINDINGS and not observed:
+    if accounting.get("from_monitor") and name in FILE_FINDINGS and not observed:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se puede comprobar sin el libro de registro"))
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
     undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
@@ -210,7 +212,7 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
             skipped,
             n=count(skipped),
         )
-    return make_result(requirement, verdict, reason, observed=observed)
+    return make_result(requirement, verdict, reason, observed=get_measured_count(accounting, name))
 
 
 def _may_be_accepted(record: Record) -> bool:

@@ -141,7 +141,8 @@ def _judge_count(run: Run, measures: Measures, accounting: Accounting | None, re
     reason = _("peticiones sin servir: {n} de {total}", n=count(failed), total=count(total))
     if not_served > failed:
         reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=reason, n=count(not_served - failed))
-    return make_result(requirement, decide_count(requirement, failed, not_served), reason, observed=failed)
+    observed = None if not_served and not failed else failed
+    return make_result(requirement, decide_count(requirement, failed, not_served), reason, observed=observed)
 
 
 def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) -> Item:

@@ -33,6 +33,7 @@ class Measures:
     available: Flags  # the answer was `Disponible`
     stages: dict[str, Floats]  # latency of the GET, of each hop and end to end
     request: str = ""  # the request's description, for systems other than the suite
+    is_unjudged: bool = False  # no request has a known result, so `served` is no measurement
 
 
 def compute_time_weights(intended: NDArray[np.int64]) -> Floats:
@@ -101,7 +102,7 @@ def measure_run(run: Run) -> Measures:
     late = stages[END_TO_END] > run.deadline * 1e6  # an answer with an unknown time is not late
     in_time = answered & ~late
     maintenance_times = [np.clip(intended - start, 0, end - start) for start, end in run.windows]
-    return Measures(
+    measures = Measures(
         intended=intended,
         clock=intended - np.sum(maintenance_times, axis=0, dtype=np.int64),
         done=np.where(np.isnan(done), intended, done).astype(np.int64),
@@ -112,6 +113,7 @@ def measure_run(run: Run) -> Measures:
         stages=stages,
         request=run.plan.get("request") or "",
     )
+    return replace(measures, is_unjudged=not measures.served.any() and is_wholly_unjudged(run, measures))
 
 
 def flag_late(measures: Measures) -> Flags:
@@ -162,6 +164,13 @@ def flag_unjudged(run: Run, measures: Measures) -> Flags:
     unknown = (run.reconciliation or {}).get("cut") or 0
     limited = flag_client_limited(run)
     return limited | unanswered if unknown >= unanswered.sum() else limited
+
+
+def is_wholly_unjudged(run: Run, measures: Measures, selection: Flags | None = None) -> bool:
+    """Return whether there are requests, and the result of none is known. Their served share is no measured 0 %."""
+    unjudged = flag_unjudged(run, measures)
+    unjudged = unjudged if selection is None else unjudged[selection]
+    return bool(len(unjudged) and unjudged.all())
 
 
 def has_client_limited(run: Run) -> bool:

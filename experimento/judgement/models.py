@@ -105,7 +105,7 @@ class ServiceShare(Share):
 
     basis: Literal["answered", "accepted"]  # "accepted" if the run was not reconciled
     deadline: float  # seconds
-    late: NotRequired[int]  # answers that came after the deadline; an older summary lacks it
+    late: NotRequired[int]  # answers that came after the deadline; absent if the answers have no times
     by_time: float | None
 
 
@@ -200,6 +200,7 @@ class Accounting(TypedDict):
     from_monitor: NotRequired[bool]  # the answers come from the monitor's API, and no file was compared
     complete: bool  # nothing is unknown, partial or in flight
     unchecked: NotRequired[dict[str, int]]  # as in `Reconciliation`, without zeros
+    unmeasured: NotRequired[list[str]]  # the counts whose 0 is no measurement
     diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.causes.findings.describe_finding` returns them
 
 

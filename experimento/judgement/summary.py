@@ -42,6 +42,7 @@ from experimento.judgement.measures import (
     flag_unjudged,
     flag_untimed,
     has_client_limited,
+    is_wholly_unjudged,
     measure_run,
     measure_run_progress,
 )
@@ -57,6 +58,7 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
+from experimento.judgement.unmeasured import drop_unmeasured_figures
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.events import Event
@@ -206,6 +208,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
             reported["fits"] = None  # the outage explains the difference from the setting
     if cause := explain_failure(run, measures, requirements, summary):
         summary["cause"] = cause
+    drop_unmeasured_figures(summary, run, measures)
     return summary
 
 
@@ -217,6 +220,8 @@ def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_f
     share = estimate_masked_share(measures.served[requests.counted], outage)
     masked = cast(MaskedShare, _serialise_share(share))
     masked["bounded"] = True
+    if is_wholly_unjudged(run, measures, requests.counted):
+        masked.update({"ratio": None, "bounded": False, "low": 0.0, "high": 1.0})
     masked["stray"] = int(requests.stray.sum())
     masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
     if unavailable := compare_unavailable_answers(run, measures):

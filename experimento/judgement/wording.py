@@ -192,7 +192,7 @@ def count_outcomes_by_title(requests: Mapping[str, Any]) -> dict[str, int]:
     return counts
 
 
-def omit_misleading_zeros(counts: Mapping[str, int], summary: Summary) -> dict[str, int]:
+def omit_misleading_zeros(counts: Mapping[str, int | None], summary: Summary) -> dict[str, int | None]:
     """Return counts by title. If answers came late, leave out a "no answer: 0", which would seem to deny it."""
     denials = (_(OUTCOME_TITLES[RequestOutcome.UNKNOWN]), _(END_TITLES["unanswered"]))
     omitted = denials if summary["service"].get("late") else ()
@@ -305,6 +305,8 @@ def explain_small_sample(worth: float) -> str:
 
 def explain_missing_interval(share: Share, summary: Summary) -> str:
     """Explain why a share has no interval. A run that failed in one block does not lack requests."""
+    if share["total"] and share["ratio"] is None:
+        return _("no se sabe cómo terminó ninguna petición")
     has_failed = "cause" in summary and share["good"] < share["total"]
     if has_failed and share["total"] >= MIN_EFFECTIVE_SIZE and not summary["run"]["plan"].get("outage"):
         return _("sin intervalo, porque los fallos llegaron juntos")
@@ -319,10 +321,10 @@ def format_share(ratio: float | None, share: Share, summary: Summary) -> str:
 
 
 def round_service_ratio(summary: Summary) -> float | None:
-    """Return the served share as a report shows it; None without requests."""
+    """Return the served share as a report shows it; None if it was not measured."""
     service = summary["service"]
     targets = [item["target"] for item in summary["requirements"] if item["subject"] == "service"]
-    return round_share(service["good"], service["total"], targets) if service["total"] else None
+    return round_share(service["good"], service["total"], targets) if service["ratio"] is not None else None
 
 
 def explain_plain_failure(spent: float) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 from comun.text import csv_cell
 from experimento.judgement import wording
 from experimento.judgement.models import Summary
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.reports.detection import iter_csv_sections
 from experimento.reports.value_counts import iter_value_csv_sections
 from experimento.runs.run_folder import ENDS, FINDINGS
@@ -51,13 +52,10 @@ def render_csv(summary: Summary) -> str:
         _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
     )
     if accounting := summary["accounting"]:
-        writer.writerows(
-            _to_csv_rows("checks", "", {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}})
-        )
-        writer.writerows(_to_csv_rows("findings", "", {name: accounting[name]["count"] for name in FINDINGS}))
-    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
-    del downtime["proven"]
-    writer.writerows(_to_csv_rows("downtime", "", downtime))
+        for title, names in (("checks", ("accepted", *ENDS)), ("findings", FINDINGS)):
+            counts = {name: get_measured_count(accounting, name) for name in names}
+            writer.writerows(_to_csv_rows(title, "", counts))
+    writer.writerows(_to_csv_rows("downtime", "", _select_downtime_figures(summary)))
     for outage in summary["events"]["stretches"]:
         writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
     for event in summary["events"]["list"]:
@@ -67,6 +65,17 @@ def render_csv(summary: Summary) -> str:
     for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
         writer.writerows(_to_csv_rows(*section))
     return out.getvalue()
+
+
+def _select_downtime_figures(summary: Summary) -> dict[str, Any]:
+    """Return the totals of the outages, without those that the run could not measure."""
+    downtime = summary["downtime"]
+    if summary["service"]["ratio"] is None:
+        return {"observed": downtime["observed"], "unjudged": downtime.get("unjudged")}
+    figures: dict[str, Any] = {**downtime, **(downtime["proven"] or {}), "proven": None}
+    if downtime["outages"] and not downtime["longest"]:  # the only outage began with the last request
+        figures |= {"down": None, "longest": None}
+    return figures
 
 
 def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:

@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
 from experimento.judgement.models import RequirementResult, Summary
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import count_partly_read, describe_requirement_verdict, explain_partly_read
 from experimento.output import junit
 from experimento.output.junit import Case
@@ -44,7 +45,8 @@ def _judge_accounting(summary: Summary) -> Case:
     name = "contabilidad"
     accounting = summary["accounting"]
     if accounting is not None and not accounting["clean"]:
-        counts = ", ".join(f"{_(FINDING_TITLES[kind]).lower()}: {accounting[kind]['count']}" for kind in FINDINGS)
+        numbers = {_(FINDING_TITLES[kind]).lower(): get_measured_count(accounting, kind) for kind in FINDINGS}
+        counts = ", ".join(f"{title}: {'—' if number is None else number}" for title, number in numbers.items())
         message = _("los testigos no concuerdan ({counts})", counts=counts)
         message = message if is_contradictory(summary) else f"{get_headline(summary).lower()} ({counts})"
         samples = (sample for kind in FINDINGS for sample in accounting[kind]["samples"])

@@ -8,6 +8,7 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, ngettext
 from experimento.judgement import wording
 from experimento.judgement.models import EventEntry, Share, Summary, TimeAvailability, TrailSample
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.output.document import (
     Block,
     Bullets,
@@ -103,6 +104,8 @@ def _describe_service(summary: Summary, target: float | None, budget: str | None
         basis = _("Por petición: {good} de {total} previstas con la respuesta esperada", **numbers)
     else:
         basis = _("Por petición: {good} de {total} previstas aceptadas (la ejecución no se pudo conciliar)", **numbers)
+    if service["total"] and service["ratio"] is None:
+        return [_show_figure(None), _note(_to_sentence(wording.explain_missing_interval(service, summary)))]
     notes = [f"{budget}."] if budget else []
     if service["effect"] > 1:
         notes.append(
@@ -253,7 +256,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     tables = [
         _tabulate_total(_("Peticiones previstas, según el cliente"), outcomes, _("Previstas"), requests["intended"])
     ]
-    accounting: Mapping[str, Any] | None = summary["accounting"]
+    accounting = summary["accounting"]
     if accounting is None:
         return Columns(tables)
     if accounting.get("from_monitor"):
@@ -262,7 +265,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
         title = _("Consultas aceptadas, según el libro de registro")
     else:
         title = _("Peticiones aceptadas, según los diarios y los testigos")
-    ends = {name: accounting[end] for end, name in wording.get_end_titles(summary).items()}
+    ends = {name: get_measured_count(accounting, end) for end, name in wording.get_end_titles(summary).items()}
     ends = wording.omit_misleading_zeros(ends, summary)
     tables.append(_tabulate_total(title, ends, _("Aceptadas"), accounting["accepted"]))
     if accounting.get("from_monitor") and accounting["clean"]:
@@ -270,7 +273,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     findings: list[list[Text]] = [
         [
             mark(Tone.BAD if accounting[name]["count"] else None, _(FINDING_TITLES[name])),
-            count(accounting[name]["count"]),
+            count(get_measured_count(accounting, name)),
         ]
         for name in FINDINGS
     ]
@@ -285,7 +288,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
     return Columns([*tables, Section(_("Desacuerdos entre testigos"), disagreements)])
 
 
-def _tabulate_total(title: str, parts: Mapping[str, int], total_title: str, total: int) -> Section:
+def _tabulate_total(title: str, parts: Mapping[str, int | None], total_title: str, total: int) -> Section:
     rows: list[list[Text]] = [[name, count(number)] for name, number in parts.items()]
     return Section(
         title, [Table(("", ""), [*rows, [Styled(total_title, bold=True), Styled(count(total), bold=True)]], "<>")]

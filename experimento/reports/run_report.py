@@ -16,6 +16,7 @@ from experimento.judgement import wording
 from experimento.judgement.accounting import explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import RequirementResult, Summary
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Answer,
@@ -199,7 +200,7 @@ def _list_alarms(summary: Summary) -> list[str]:
         return [_("Los testigos no concuerdan: mientras no se explique, ninguna cifra de abajo es de fiar.")]
     if summary["exit"] != Exit.BROKEN or not (accounting := summary["accounting"]):
         return []
-    numbers = {name: count(accounting[name]["count"]) for name in ("lost", "duplicated")}
+    numbers = {name: count(get_measured_count(accounting, name)) for name in ("lost", "duplicated")}
     return [
         _(
             "Comprobado id por id: perdidas {lost}, duplicadas {duplicated}. Las cifras de abajo las incluyen.",
@@ -369,7 +370,7 @@ def describe_error_budget(summary: Summary) -> str | None:
     """Describe the failures that occurred and the number that the `service` requirement allows."""
     service = summary["service"]
     target = get_service_target(summary)
-    if target is None or not service["total"]:
+    if target is None or service["ratio"] is None:
         return None
     allowed = int(round((1 - target) * service["total"], 6))  # 1 - 0.9 falls short of 0.1 in binary
     failures = count(service["total"] - service["good"])
@@ -379,11 +380,11 @@ def describe_error_budget(summary: Summary) -> str | None:
 def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> list[str]:
     """Return the lines that add up the requests. Those `for_programs` always have the same terms."""
 
-    def select_terms(counts: Mapping[str, int]) -> Mapping[str, int]:
+    def select_terms(counts: Mapping[str, int | None]) -> Mapping[str, int | None]:
         return counts if for_programs else wording.omit_misleading_zeros(counts, summary)
 
-    requests: Mapping[str, Any] = summary["requests"]  # both are indexed by the keys of the title tables
-    accounting: Mapping[str, Any] | None = summary["accounting"]
+    requests: Mapping[str, Any] = summary["requests"]  # indexed by the keys of the title table
+    accounting = summary["accounting"]
     outcomes = select_terms(wording.count_outcomes_by_title(requests))
     parts = [f"{title.lower()} {count(number)}" for title, number in outcomes.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
@@ -392,7 +393,11 @@ def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> lis
     if accounting is None:
         return [*lines, _("Consultas: la ejecución no se pudo conciliar")]
     titles = wording.get_end_titles(summary)
-    ends = {title: accounting[name] for name, title in titles.items() if accounting[name] or name != "cut"}
+    ends = {
+        title: get_measured_count(accounting, name)
+        for name, title in titles.items()
+        if accounting["cut"] or name != "cut"
+    }
     parts = [f"{title} {count(number)}" for title, number in select_terms(ends).items()]
     values = {"total": count(accounting["accepted"]), "parts": " + ".join(parts)}
     if "experiment" in summary["run"]["plan"]:
@@ -402,7 +407,7 @@ def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> lis
     lines += wording.describe_late_answers(summary)
     if accounting.get("from_monitor") and accounting["clean"]:
         return lines  # a warning says that the files were not compared
-    findings = [f"{_(FINDING_TITLES[name]).lower()} {count(accounting[name]['count'])}" for name in FINDINGS]
+    findings = [f"{_(FINDING_TITLES[name]).lower()} {count(get_measured_count(accounting, name))}" for name in FINDINGS]
     if accounting["clean"] and not accounting.get("complete", True):
         lines.append(_("Conciliación incompleta: {parts}", parts=", ".join(findings)))
     else:

@@ -42,6 +42,7 @@
       if (knee !== null) stroke(plot, "unsure", `M${Math.round(plot.valToPos(knee, "x", true)) + 0.5} ${bbox.top}v${bbox.height}`);
       ctx.fillStyle = colour("text");
       for (const { load, served } of probes) {
+        if (served === null) continue; // not measured
         ctx.beginPath();
         ctx.arc(plot.valToPos(load, "x", true), plot.valToPos(served, "y", true), 3.5 * devicePixelRatio, 0, 2 * Math.PI);
         ctx.fill();
