@@ -1,12 +1,8 @@
 """Build the report of one or more faults as a document, and serialise it as JSON."""
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, cast
-
-import numpy as np
-from numpy.typing import NDArray
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
@@ -17,11 +13,12 @@ from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
+from experimento.faults.timeline_plot import build_timeline
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.masking import adds_too_many, list_fault_spans
-from experimento.judgement.measures import measure_run
+from experimento.judgement.masking import NOTHING, adds_too_many
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
@@ -57,67 +54,14 @@ from experimento.output.document import (
 from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
-from experimento.reports.plots import build_detection_plot, choose_ticks, scale_to_axis
+from experimento.reports.plots import build_detection_plot
 from experimento.reports.run_report import build_requirement_title, get_headline
+from experimento.reports.value_counts import build_value_section
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import Flags, Floats
 from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_ERROR = 600  # characters
-_SLOTS = 120  # most columns
-_PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
-
-
-def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
-    """Return the axes, the periods of the fault, and each column's served, unavailable and unserved requests."""
-    if played.run is None or played.result is None:
-        return None
-    measures = measure_run(replace(played.run, plan={**played.run.plan, "maintenance": ()}))
-    start = int(measures.intended[0])
-    span = max(1, int(measures.intended[-1]) - start)
-    columns = min(_SLOTS, max(10, len(measures.intended) // _PER_SLOT))
-    unavailable = measures.served & measures.answered & ~measures.available
-    # Each layer is drawn over the one before it, from the axis up.
-    layers = {
-        "served": np.ones(len(measures.intended), bool),
-        "unavailable": unavailable | ~measures.served,
-        "unserved": ~measures.served,
-    }
-    rates = {name: _compute_rates(measures.intended - start, flags, span, columns) for name, flags in layers.items()}
-    if not unavailable.any():
-        del rates["unavailable"]
-    high = float(rates["served"].max()) or 1.0
-    is_repeated = played.run.observations is not None
-    spans = (list_fault_spans(played.run) if is_repeated else []) or [(played.result.injected, played.result.undone)]
-    return {
-        "x": [(scale_to_axis(tick, span / 1e6), format_setting(tick)) for tick in choose_ticks(span / 1e6)],
-        "y": [(100 - scale_to_axis(tick, high), format_setting(tick)) for tick in choose_ticks(high, 3)],
-        "columns": [
-            (
-                scale_to_axis(slot, columns),
-                [(name, scale_to_axis(float(rate[slot]), high)) for name, rate in rates.items()],
-            )
-            for slot in range(columns)
-        ],
-        "column": round(90 / columns, 2),
-        "spans": [(scale_to_axis(first - start, span), scale_to_axis(last - start, span)) for first, last in spans],
-        "has_unavailable": "unavailable" in rates,
-        "seconds": round(span / 1e6),
-    }
-
-
-def _compute_rates(times: NDArray[np.int64], flags: Flags, span: int, columns: int) -> Floats:
-    """Return the flagged requests per second in each column. `times` and `span` are microseconds.
-
-    A request is spread over the time until the next one. Whole requests would give a constant rate as 8, 8, 9, 8, 8, 9.
-    """
-    earlier_requests: Floats = np.cumsum(flags, dtype=float) - flags
-    requests_at_borders = np.interp(np.linspace(0, span, columns + 1), times, earlier_requests)
-    requests_at_borders[0] = 0  # several may start at the first instant
-    return np.diff(requests_at_borders) * columns / (span / 1e6)
-
-
 # A page splits the table, so that it fits.
 _SERVICE_COLUMNS = (0, 1, 2, 3, 9)
 _REQUEST_COLUMNS = (0, 4, 5, 6, 7, 8)
@@ -170,7 +114,7 @@ def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
         return [name, *["—"] * 9, *_format_detection_cells(played, ranks), describe_verdict(played)]
     figures = [format_count(number) for number in (result.accepted, result.lost, result.duplicated, result.unknown)]
     phases = [format_phase(part) for part in (result.before, result.during, result.after)]
-    times = format_duration(result.outage or None), format_duration(result.recovery)
+    times = format_duration(result.outage or None), format_duration(_get_recovery(played))
     return [name, *phases, *figures, *times, *_format_detection_cells(played, ranks), describe_verdict(played)]
 
 
@@ -181,7 +125,7 @@ def format_count(number: int | None) -> str:
 def format_phase(part: Phase) -> str:
     """Format a phase's availability: by request, with its confidence interval, and by time."""
     service = part.service
-    if service.ratio is None:
+    if service.ratio is None or part.is_unjudged:
         return "—"
     if service.good == service.total:
         return percent(1.0)  # then every moment was served too
@@ -195,7 +139,8 @@ def format_summary_line(played: FaultRun) -> str:
     """Return the verdict and the main figures for a terminal."""
     if (result := played.result) is None:
         return describe_verdict(played)
-    recovery = "—" if result.recovery is None else decimal(result.recovery / 1e6, 1) + THIN + "s"
+    microseconds = _get_recovery(played)
+    recovery = "—" if microseconds is None else decimal(microseconds / 1e6, 1) + THIN + "s"
     if result.lost is None and list_detection_lines(played):
         figures = {"verdict": describe_verdict(played), "service": format_phase(result.whole), "recovery": recovery}
         return _("{verdict} · servicio {service} · recuperación {recovery}", **figures)
@@ -402,6 +347,13 @@ def _was_injected(fault_run: FaultRun) -> bool:
     return detection is None or bool(detection["repetitions"])
 
 
+def _get_recovery(fault_run: FaultRun) -> int | None:
+    """Return the time to recover; None if it was not seen, or if there was no fault to recover from."""
+    if fault_run.result is None or fault_run.fault.name == NOTHING or not _was_injected(fault_run):
+        return None
+    return fault_run.result.recovery
+
+
 def pick_worst_exit(all_played: Sequence[FaultRun]) -> Exit:
     """Return the most serious exit code; INCONCLUSIVE if no fault was run."""
     codes = {fault_run.exit for fault_run in all_played}
@@ -511,7 +463,8 @@ def build_progress(fault_run: FaultRun, *, for_programs: bool) -> Document:
         *list_detection_lines(fault_run, for_programs=for_programs),
         *finding_texts.format_findings(get_diagnoses(fault_run)),
     ]
-    return [Bullets([Item(format_summary_line(fault_run), details)])]
+    value_counts = build_value_section(_get_summary(fault_run).get("count_by"))
+    return [Bullets([Item(format_summary_line(fault_run), details)]), *value_counts]
 
 
 def _build_fault_section(fault_run: FaultRun) -> Section:
@@ -526,6 +479,7 @@ def _build_fault_section(fault_run: FaultRun) -> Section:
     if timeline := build_timeline(fault_run):
         blocks.append(page.draw("plots.html", "fault_timeline", timeline))
     blocks.append(Facts([(title, _quote(text)) for title, text in list_measured_rows(summary)]))
+    blocks += build_value_section(summary.get("count_by"))
     blocks.append(
         Section(_("Causas y remedios"), [Bullets(finding_texts.list_finding_items(get_diagnoses(fault_run)))])
     )
@@ -621,7 +575,7 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
         "shortfalls": played.shortfalls,
         **({"diagnoses": get_diagnoses(played)} if get_diagnoses(played) else {}),
         **({"report": played.report} if played.report else {}),
-        **({} if result is None else _serialise_result(result)),
+        **({} if result is None else _serialise_result(result, _get_recovery(played))),
     }
 
 
@@ -657,19 +611,30 @@ def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[s
     ]
 
 
-def _serialise_result(result: FaultResult) -> dict[str, Any]:
-    parts = {name: getattr(result, name) for name in ("before", "during", "after", "whole")}
-    names = ("injected", "undone", "accepted", "lost", "duplicated", "held", "unknown", "outage", "recovery", "steady")
-    judged_fields = {name: result.summary.get(name, []) for name in ("requirements", "gaps")}
-    judged_fields |= {name: result.summary[name] for name in ("masked", "detection") if name in result.summary}
-    return {**{name: getattr(result, name) for name in names}, **judged_fields} | {
-        name: {
-            "good": part.service.good,
-            "total": part.service.total,
-            "low": part.service.interval.low if part.service.bounded else None,
-            "high": part.service.interval.high if part.service.bounded else None,
-            "by_time": part.by_time,
-            **({} if part.unavailable is None else {"unavailable": part.unavailable}),
-        }
-        for name, part in parts.items()
+def _serialise_result(result: FaultResult, recovery: int | None) -> dict[str, Any]:
+    """Return the figures, with None for those that were not measured."""
+    summary = result.summary
+    return {
+        **{name: getattr(result, name) for name in ("injected", "undone", "accepted", "lost", "duplicated")},
+        "held": result.held or get_measured_count(summary.get("accounting"), "in_flight"),
+        "unknown": result.unknown,
+        "outage": result.outage or None,
+        "recovery": recovery,
+        "steady": result.steady,
+        **{name: summary.get(name, []) for name in ("requirements", "gaps")},
+        **{name: summary[name] for name in ("masked", "detection", "count_by") if name in summary},
+        **{name: _serialise_phase(getattr(result, name)) for name in ("before", "during", "after", "whole")},
+    }
+
+
+def _serialise_phase(phase: Phase) -> dict[str, Any]:
+    service = phase.service
+    has_interval = service.bounded and not phase.is_unjudged
+    return {
+        "good": None if phase.is_unjudged else service.good,
+        "total": service.total,
+        "low": service.interval.low if has_interval else None,
+        "high": service.interval.high if has_interval else None,
+        "by_time": phase.by_time,
+        **({} if phase.unavailable is None else {"unavailable": phase.unavailable}),
     }

@@ -42,6 +42,7 @@ from experimento.judgement.measures import (
     flag_unjudged,
     flag_untimed,
     has_client_limited,
+    is_wholly_unjudged,
     measure_run,
     measure_run_progress,
 )
@@ -57,6 +58,8 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
+from experimento.judgement.unmeasured import drop_unmeasured_figures
+from experimento.judgement.value_counts import count_values
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
@@ -197,6 +200,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         summary["masked"] = _summarize_masking(run, measures, requests, unseen_fault)
     if run.observations is not None:
         summary["detection"] = describe_detection(run.observations, requirements)
+    if value_counts := count_values(run):
+        summary["count_by"] = value_counts
     if incidents := find_incidents(run, measures):
         summary["incidents"] = incidents
         was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
@@ -205,6 +210,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
             reported.pop("edited_files", None)
     if cause := explain_failure(run, measures, requirements, summary):
         summary["cause"] = cause
+    drop_unmeasured_figures(summary, run, measures)
     return summary
 
 
@@ -216,6 +222,8 @@ def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_f
     share = estimate_masked_share(measures.served[requests.counted], outage)
     masked = cast(MaskedShare, _serialise_share(share))
     masked["bounded"] = True
+    if is_wholly_unjudged(run, measures, requests.counted):
+        masked.update({"ratio": None, "bounded": False, "low": 0.0, "high": 1.0})
     masked["stray"] = int(requests.stray.sum())
     masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
     if unavailable := compare_unavailable_answers(run, measures):
