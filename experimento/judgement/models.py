@@ -105,7 +105,7 @@ class ServiceShare(Share):
 
     basis: Literal["answered", "accepted"]  # "accepted" if the run was not reconciled
     deadline: float  # seconds
-    late: NotRequired[int]  # answers that came after the deadline; absent if the answers have no times
+    late: NotRequired[int | None]  # answers that came after the deadline; None if the answers have no times
     by_time: float | None
 
 

@@ -43,7 +43,7 @@ def drop_unmeasured_figures(summary: Summary, run: Run, measures: Measures) -> N
     nor 100 % unanswered.
     """
     if not (run.reconciled and run.timed_hops):
-        del summary["service"]["late"]
+        summary["service"]["late"] = None
     if not measures.is_unjudged:
         return
     summary["service"].update({"ratio": None, "by_time": None, "bounded": False})
