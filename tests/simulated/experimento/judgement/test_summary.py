@@ -172,6 +172,7 @@ def test_the_reported_availability_is_checked_against_the_receptors_setting() ->
 @pytest.mark.parametrize("form", ["text", "html"])
 def test_a_difference_is_blamed_on_the_instrument_only_if_the_code_is_unedited(form: str) -> None:
     run = make_run(1000, available=1.0)
+    run = replace(run, plan={**run.plan, "receptor_availability": 0.9})
     assert "revise el instrumento" in formats.render(judged(run), form)
     edited = formats.render(judged(replace(run, plan={**run.plan, "edited_files": ["monitor/web.py"]})), form)
     assert "instrumento" not in edited

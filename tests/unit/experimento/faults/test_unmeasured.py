@@ -90,7 +90,7 @@ def test_the_clients_view_of_an_open_load_has_no_held_or_late_requests_and_no_lo
     fault_run = play(replace(make_shop_run(), trails={}, reconciliation=None))
     row = serialise_fault_run(fault_run)
     assert [row[name] for name in ("held", "outage", "lost", "duplicated")] == [None] * 4
-    assert "late" not in fault_run.result.summary["service"]
+    assert fault_run.result.summary["service"]["late"] is None
     assert serialise_fault_run(play(make_shop_run()))["held"] == 0
 
 
