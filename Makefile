@@ -24,7 +24,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs tables run test tests test-extended test-unit coverage mutants lint bench assets tour catalogues faults evidence lock sbom clean
+.PHONY: help docs tables run test tests test-extended test-windows test-unit coverage mutants lint bench assets tour catalogues faults evidence lock sbom clean
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -45,6 +45,9 @@ tests: test # otherwise make finds the folder, and reports success
 test-extended: JOBS = 4
 test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
 	@exec $(PYTEST) -m "not slow and not $(QUICK)"
+
+test-windows: venv/.requirements-dev ## Ejecuta las pruebas de Windows bajo Wine (como root, en Debian)| Runs the Windows tests under Wine (as root, on Debian)
+	@exec $(BIN)/python -m tests.windows.wine $(TESTS)
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
 	@exec $(BIN)/python -m pytest tests/unit -n auto

@@ -7,6 +7,7 @@ import logging
 import os
 import stat
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -32,6 +33,8 @@ OWN_DIRECTORY = 0o700  # mode of a new directory
 _OTHERS = 0o002  # write permission bit
 _GROUP = 0o020  # write permission bit
 LARGEST = 2**63 - 1
+_SHARING_TIMEOUT = 2.0  # seconds
+_LOCKED_BYTE = 2**30  # beyond any content, because Windows lets nobody else read a locked byte
 _SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)  # never follow a symlink or block on a FIFO
 
 
@@ -81,10 +84,28 @@ def replace(path: Path, text: str) -> None:
     try:
         with open_bytes(temporary, "xb") as file:
             file.write(text.encode())
-        temporary.replace(path)
+        rename_over(temporary, path)
     except BaseException:
         temporary.unlink(missing_ok=True)
         raise
+
+
+def rename_over(source: Path, target: Path, timeout: float = _SHARING_TIMEOUT) -> None:
+    """Rename a file, replacing `target`. Raises OSError.
+
+    Windows refuses while any program has either file open, as a reader or an antivirus briefly does. So there it tries
+    again for up to `timeout` seconds.
+    """
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            source.replace(target)
+        except PermissionError:
+            if sys.platform != "win32" or time.monotonic() >= deadline:
+                raise
+            time.sleep(0.02)
+        else:
+            return
 
 
 def take_lock(path: Path, *, shared: bool = False) -> int | None:
@@ -93,12 +114,19 @@ def take_lock(path: Path, *, shared: bool = False) -> int | None:
     Use `shared` to probe a lock without blocking other probes.
 
     The lock is released when every process that inherited the descriptor has exited. This needs flock(2): lock
-    libraries deliberately drop the lock in a forked child. Not available on Windows.
+    libraries deliberately drop the lock in a forked child. On Windows, it is exclusive and no child inherits it.
     """
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, OWN_FILE)
+    descriptor = _opener(str(path), os.O_RDWR | os.O_CREAT)
     try:
-        fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
-    except BlockingIOError:
+        if sys.platform == "win32":
+            import msvcrt  # noqa: PLC0415 Windows only
+
+            os.lseek(descriptor, _LOCKED_BYTE, os.SEEK_SET)
+            msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+            os.lseek(descriptor, 0, os.SEEK_SET)
+        else:
+            fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
+    except (BlockingIOError, PermissionError):  # as POSIX and Windows say "locked"
         os.close(descriptor)
         return None
     return descriptor

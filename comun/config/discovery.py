@@ -1,7 +1,6 @@
 """Find the broker of the suite that `up` or `broker` supervises, from the files in VAR_DIR."""
 
 import os
-import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import NamedTuple
@@ -34,8 +33,6 @@ class Addresses(NamedTuple):
 
 def supervisor_is_running(var_dir: Path) -> bool | None:
     """Return whether a supervisor holds its lock; None if there is no lock file. Raises OSError."""
-    if sys.platform == "win32":  # no supervisor runs there, and there is no flock
-        return False
     path = var_dir / SUPERVISOR_LOCK
     if not path.exists():
         return None

@@ -1,7 +1,6 @@
 """`python -m experimento stop`: shut down the running suite, as Ctrl-C in its terminal does."""
 
 import signal
-import sys
 import time
 
 from comun.config.settings import Settings
@@ -31,8 +30,6 @@ def command(wait: float) -> Exit:
     if suite is None or suite.pid is None:
         echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
         return Exit.MET
-    if sys.platform == "win32":  # where a signal would kill the supervisor and leave its processes
-        raise SuiteError(_("En Windows, pulse Ctrl-C en la terminal de la suite."))
     send_signal(suite.pid, signal.SIGTERM)
     deadline = time.monotonic() + wait
     while is_alive(suite.pid):

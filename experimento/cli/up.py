@@ -30,9 +30,10 @@ from experimento.supervision.foreground import LOG_DIRECTORY, build_welcome, sup
 from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
-from experimento.supervision.startup_checks import apply_overrides, claim_port, claim_var_dir, require_posix
+from experimento.supervision.startup_checks import apply_overrides, check_windows_start, claim_port, claim_var_dir
 from experimento.supervision.supervisor import Watcher
 from experimento.supervision.targets_keeper import TargetsKeeper
+from experimento.supervision.windows import IS_WINDOWS
 from observatorio.watch.alerts.channels import Deliver, channels
 from observatorio.watch.alerts.failed_start import alert_failed_start
 from observatorio.watch.alerts.refusal import RefusalJudge
@@ -68,7 +69,8 @@ def _alert_on_error(start: Callable[..., Exit]) -> Callable[..., Exit]:
 
     La salida de cada proceso se guarda en VAR_DIR/logs; --verbose la muestra también aquí. Para repartir la suite entre
     varias máquinas o contenedores, indique las partes que deben arrancar: api, platform, callcenter, monitor o logs. En
-    ese caso, BROKER_URL debe apuntar al broker común.
+    ese caso, BROKER_URL debe apuntar al broker común. En Windows usa el Redis de BROKER_URL, por omisión en
+    localhost:6379, y siempre muestra la salida.
 
     \b
     Ejemplos:
@@ -125,15 +127,12 @@ def command(
     targets_file: Path | None = None,
     fallback_dir: Path | None = None,
 ) -> Exit:
-    require_posix()
     roles = [role for role in Role if not parts or role.id in parts]
     if parts and not is_configured("BROKER_URL"):
         raise ConfigurationError(_("una parte de la suite necesita el broker de las demás: defina BROKER_URL"))
     if receptors > 1 and Role.CALLCENTER not in roles:
         raise click.UsageError(_("--callcenter requiere la parte callcenter."))
-    settings = target_checks.apply_targets_option(Settings.load(), targets_file)
-    if settings.targets and not is_configured("MONITOR_WORKERS"):
-        settings = replace(settings, monitor_workers=1)  # scheduled checks do not pass through the API (decision 0027)
+    settings = _load_settings(targets_file, reload=reload)
     has_targets = settings.targets and {Role.API, Role.MONITOR, Role.CALLCENTER}.intersection(roles)
     keeper = None
     if has_targets:
@@ -150,7 +149,8 @@ def command(
         claim_port(settings, _list_arguments_without_port(settings))
     made_with = provenance.describe_suite(settings)  # before the embedded broker's URL enters the settings
     broker = None
-    if not is_configured("BROKER_URL") or not (parts or settings.has_store):
+    lacks_broker = not is_configured("BROKER_URL") or not (parts or settings.has_store)
+    if lacks_broker and not IS_WINDOWS:
         if settings.store_replicas:
             raise ConfigurationError(
                 _("STORE_REPLICAS pide réplicas, y el broker que arranca «up» no tiene: defina BROKER_URL o STORE_URL")
@@ -189,7 +189,7 @@ def command(
         probes,
         lock=lock,
         welcome=build_ready_message,
-        verbose=verbose,
+        verbose=verbose or IS_WINDOWS,  # its older consoles cannot redraw the table
         made_with=made_with,
         watcher=_make_watcher(settings, user_services, services_file) if reload else None,
         draining=probes.pause_schedule if keeper and Role.MONITOR in roles else None,
@@ -198,6 +198,16 @@ def command(
         watchdog=_make_watchdog(settings, deliveries, keeper, fallback_dir) if is_watched else None,
         on_giving_up=partial(_alert_if_unattended, parts, fallback_dir),
     )
+
+
+def _load_settings(targets_file: Path | None, *, reload: bool) -> Settings:
+    settings = target_checks.apply_targets_option(Settings.load(), targets_file)
+    if IS_WINDOWS:
+        check_windows_start(settings, reload=reload)
+        return replace(settings, monitor_workers=1)  # granian can have only one there
+    if settings.targets and not is_configured("MONITOR_WORKERS"):
+        return replace(settings, monitor_workers=1)  # scheduled checks do not pass through the API (decision 0027)
+    return settings
 
 
 def _list_arguments_without_port(settings: Settings) -> list[str]:

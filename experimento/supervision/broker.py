@@ -147,6 +147,8 @@ def is_port_free(port: int, host: str = "127.0.0.1", *, keep: bool = False) -> b
         try:
             probe = _bind(address, port)  # no SO_REUSEADDR: older Linux (6.1) would allow a second bind
         except OSError:
+            if sys.platform == "win32":  # where SO_REUSEADDR binds even a port that is in use
+                raise
             probe = _bind(address, port, socket.SO_REUSEADDR)  # ignore a stopped server's lingering connections
     except OSError as exc:
         if exc.errno == errno.EADDRINUSE:

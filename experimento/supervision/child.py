@@ -8,6 +8,7 @@ from asyncio.subprocess import Process
 from contextlib import suppress
 
 from comun.shell import kill_session
+from experimento.supervision import windows
 from experimento.supervision.console import Console
 from experimento.supervision.forkserver import ForkedProcess, ForkServer
 from experimento.supervision.plan import ChildSpec
@@ -21,7 +22,7 @@ MAX_STARTUP_CRASHES = 3  # of its subprocesses, after which a process that is no
 class Child:
     """A supervised process and its state. Only the supervisor modifies it."""
 
-    def __init__(self, spec: ChildSpec, console: Console, nursery: ForkServer, lock: int) -> None:
+    def __init__(self, spec: ChildSpec, console: Console, nursery: ForkServer | windows.JobLauncher, lock: int) -> None:
         """`lock` is the descriptor of the VAR_DIR lock, which the process inherits."""
         self.spec = spec
         self.restarts = -1
@@ -43,7 +44,7 @@ class Child:
         self.log_path = self._voice.file.path
         self._lock = lock
         self._nursery = nursery
-        self._process: Process | ForkedProcess | None = None
+        self._process: Process | ForkedProcess | windows.JobProcess | None = None
         self._output_ended = asyncio.Event()
 
     @property
@@ -137,7 +138,9 @@ class Child:
                 self._process.terminate()
 
     def kill(self) -> None:
-        if self._process:
+        if isinstance(self._process, windows.JobProcess):
+            self._process.kill()
+        elif self._process:
             with suppress(ProcessLookupError, PermissionError):  # macOS returns EPERM for a group of zombies
                 os.killpg(self._process.pid, signal.SIGKILL)
             if self.spec.is_service:
@@ -150,9 +153,9 @@ class Child:
         crash_text = self.spec.crash_text.encode()
         crashes = 0
 
-        def move() -> None:
+        def take(chunk: bytes) -> None:
             nonlocal recent, crashes
-            if chunk := os.read(output, CHUNK):
+            if chunk:
                 if not self.said_ready:
                     recent = recent[-len(ready_text) :] + chunk  # the text may span two chunks
                     self.said_ready = ready_text in recent
@@ -163,8 +166,12 @@ class Child:
                         self.terminate()
                 return
             self._voice.end()
-            loop.remove_reader(output)
+            if not windows.IS_WINDOWS:
+                loop.remove_reader(output)
             os.close(output)
             self._output_ended.set()
 
-        loop.add_reader(output, move)
+        if windows.IS_WINDOWS:
+            windows.read_output(output, CHUNK, take)
+        else:
+            loop.add_reader(output, lambda: take(os.read(output, CHUNK)))

@@ -63,7 +63,9 @@ class Console:
         the answers of single checks, except as JSON.
         """
         detected = rich.console.Console(force_terminal=True)
-        is_terminal = os.isatty(descriptor) and not as_json and not detected.is_dumb_terminal
+        is_terminal = (
+            os.isatty(descriptor) and not as_json and not (detected.is_dumb_terminal or detected.legacy_windows)
+        )
         self.verbose = verbose
         self._bold = is_terminal and verbose
         self._coloured = is_terminal and not detected.no_color

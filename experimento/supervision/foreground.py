@@ -187,6 +187,6 @@ def _suggest_load_command(url: str) -> str:
 def _format_python_command() -> str:
     """Return the command for this interpreter, as typed in a terminal without the virtual environment activated."""
     program = Path(sys.executable)
-    if shutil.which("python") == str(program) or not program.is_relative_to(ROOT):
+    if Path(shutil.which("python") or "") == program or not program.is_relative_to(ROOT):
         return "python"
     return str(program.relative_to(ROOT))

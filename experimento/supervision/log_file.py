@@ -53,5 +53,5 @@ class LogFile:
         if file.tell() < self._limit:
             return file
         file.close()
-        self.path.replace(self.path.with_name(f"{self.path.name}.1"))
+        files.rename_over(self.path, self.path.with_name(f"{self.path.name}.1"))
         return files.open_bytes(self.path, "ab")

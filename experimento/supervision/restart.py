@@ -10,6 +10,7 @@ import psutil
 from comun.config.discovery import supervisor_is_running
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from experimento.supervision import windows
 from experimento.supervision.running import Running, read_supervised
 
 KILL_TIMEOUT = 10.0  # seconds between SIGTERM and SIGKILL
@@ -35,7 +36,8 @@ def wait_for_replacement(var_dir: Path, name: str, old: int | None, *, restarts:
         if restarts is not None:
             _follow_next_start(var_dir, suite, name, restarts)
         if to_kill is not None and process.pid == to_kill and time.monotonic() - start > KILL_TIMEOUT:
-            send_signal(to_kill, signal.SIGKILL)
+            with suppress(psutil.NoSuchProcess):
+                psutil.Process(to_kill).kill()
             to_kill = None
         time.sleep(0.05)
     raise SuiteError(
@@ -59,11 +61,14 @@ def _follow_next_start(var_dir: Path, suite: Running, name: str, restarts: int) 
                 cause=process.failure,
             )
         )
-    if process.pid is None and ended_starts == 0 and suite.pid and supervisor_is_running(var_dir):
+    is_in_backoff = process.pid is None and ended_starts == 0
+    if is_in_backoff and suite.pid and not windows.IS_WINDOWS and supervisor_is_running(var_dir):
         send_signal(suite.pid, signal.SIGUSR1)
 
 
 def send_signal(pid: int, number: signal.Signals) -> None:
-    """Send a signal to a process, unless it has already exited."""
+    """Send a signal to a process, unless it has already exited. On Windows, where it would kill, ask first."""
+    if windows.IS_WINDOWS and windows.request_stop(pid):
+        return
     with suppress(psutil.NoSuchProcess):
         psutil.Process(pid).send_signal(number)

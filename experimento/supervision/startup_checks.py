@@ -11,18 +11,22 @@ from pathlib import Path
 
 import click
 
-from comun import files
+from comun import files, store
 from comun.config.settings import Settings
-from comun.errors import SuiteError
+from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.installation import shell_join
 from comun.reasons import reason
+from comun.secrets import mask_url
+from comun.store.requirements import read_durability
 from experimento.output.terminal import echo
 from experimento.supervision import orphans
 from experimento.supervision.broker import is_port_free
 from experimento.supervision.running import LOCK, list_orphaned, read_supervised, take_lock
 
 ORPHAN_TIMEOUT = 30.0  # seconds to wait for a killed supervisor's processes; granian can take 10
+REDIS_TIMEOUT = 5.0  # seconds; Windows takes two to refuse a connection
+_DURABLE = "--appendonly yes --appendfsync no"
 AIRPLAY_PORT = 5000  # macOS 12 and later listen on it by default
 
 
@@ -44,14 +48,41 @@ def apply_overrides(
 
 
 def require_posix() -> None:
-    """Raise SuiteError on Windows, which lacks the sessions, signals and locks that the supervisor needs."""
+    """Raise SuiteError on Windows, which has no embedded broker."""
     if sys.platform == "win32":
+        raise SuiteError(_("Windows no tiene broker incluido, y «broker» solo funciona en Linux, macOS o WSL."))
+
+
+def check_windows_start(settings: Settings, *, reload: bool) -> None:
+    """Raise SuiteError if `up` cannot start on Windows. Warn if its Redis can lose accepted checks."""
+    if reload:
         raise SuiteError(
-            _(
-                "En Windows la suite entera se arranca dentro de WSL con «make run»; "
-                "sin WSL, en seis terminales, como dice el README."
-            )
+            _("En Windows, --reload solo funciona en WSL. Tras un cambio: python -m experimento restart NOMBRE")
         )
+    if not settings.has_store:
+        raise SuiteError(_("Windows no tiene broker incluido: con RabbitMQ, defina también STORE_URL."))
+    try:
+        with store.connect(settings.store, timeout=REDIS_TIMEOUT) as client:
+            is_durable = read_durability(client)
+    except StoreUnavailable as exc:
+        raise SuiteError(_explain_missing_redis(settings.store, exc)) from exc
+    if is_durable is False:
+        warning = _("Aviso: si este Redis se cae, puede perder consultas aceptadas. Arránquelo con: {options}")
+        echo(warning.format(options=_DURABLE))
+
+
+def _explain_missing_redis(url: str, exc: StoreUnavailable) -> str:
+    return _(
+        "{url}: {why}.\n"
+        "Windows no tiene broker incluido. Arranque un Redis en otra terminal, o indique otro en BROKER_URL:\n"
+        "  con Docker   {docker}\n"
+        "  con WSL      {wsl}\n"
+        "En WSL se instala antes con: wsl sudo apt install redis-server",
+        url=mask_url(url),
+        why=exc,
+        docker=f"docker run -p 127.0.0.1:6379:6379 -v experimento:/data redis {_DURABLE}",
+        wsl=f"wsl --cd ~ redis-server {_DURABLE}",
+    )
 
 
 def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> int:
@@ -59,8 +90,8 @@ def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> in
 
     Raises SuiteError naming the suite that has it, or the processes that still hold it after `patience` seconds.
     """
-    require_posix()
-    orphans.stop(settings.var_dir, list_orphaned(settings.var_dir), click.echo)
+    if sys.platform != "win32":  # there, the processes end with their supervisor
+        orphans.stop(settings.var_dir, list_orphaned(settings.var_dir), click.echo)
     start = time.monotonic()
     has_announced = False
     while (lock := _lock(settings.var_dir)) is None:
@@ -68,7 +99,7 @@ def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> in
             raise SuiteError(
                 _(
                     "Ya hay una suite en marcha con VAR_DIR={var_dir}: {url}, proceso {pid}. "
-                    "Se detiene con Ctrl-C en su terminal, o con kill {pid}; "
+                    "Se detiene con Ctrl-C en su terminal, o con python -m experimento stop; "
                     "otra a la vez necesita otro VAR_DIR, otro LOGS_DIR y otro puerto.",
                     var_dir=settings.var_dir,
                     url=suite.url,

@@ -16,7 +16,7 @@ from comun.reasons import reason
 from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
 from experimento.runs.events import EventKind, describe_exit_code
-from experimento.supervision import policy
+from experimento.supervision import policy, windows
 from experimento.supervision.child import Child
 from experimento.supervision.console import KEPT_LINES, Console
 from experimento.supervision.dead_letter_notices import Notices
@@ -85,7 +85,7 @@ class Supervisor:
         """
         self._draining = draining
         self._companions = companions
-        self._nursery = ForkServer(environment)
+        self._nursery = windows.JobLauncher(environment) if windows.IS_WINDOWS else ForkServer(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._services = ServiceWatch(self._children)
         self._console = console
@@ -429,6 +429,9 @@ class Supervisor:
                 self._console.say(text)
 
     def _listen_to_signals(self) -> None:
+        if windows.IS_WINDOWS:
+            windows.listen_for_interrupts(self._on_interrupt)
+            return
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
             if number is not signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup

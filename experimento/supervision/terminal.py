@@ -23,6 +23,8 @@ class Terminal:
     def __init__(self, descriptor: int, draw: Draw | None = None) -> None:
         """`draw` renders the table. Without it, only messages are written."""
         self._descriptor = descriptor
+        # Unlike `os.write`, this writes UTF-8 to a Windows console, whatever its code page.
+        self._stream = open(descriptor, "wb", buffering=0, closefd=False)  # noqa: SIM115 it owns no descriptor
         self._draw = draw
         self._last_draw: Draw | None = None
         self._drawn: list[bytes] = []  # the table currently on screen, above the cursor
@@ -75,7 +77,10 @@ class Terminal:
     def _write(self, data: bytes) -> None:
         with suppress(OSError):  # the terminal was closed, or the pipe's reader ended
             while data:
-                data = data[os.write(self._descriptor, data[:CHUNK]) :]
+                written = self._stream.write(data[:CHUNK])
+                if written is None:  # another program has made the terminal non-blocking
+                    return
+                data = data[written:]
 
 
 def _move_up(lines: int) -> bytes:

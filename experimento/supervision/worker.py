@@ -4,6 +4,7 @@ The `celery` command first imports all its subcommands and an interactive shell,
 start-up time.
 """
 
+import signal
 import sys
 import warnings
 from contextlib import AbstractContextManager, nullcontext, suppress
@@ -20,6 +21,7 @@ from comun.errors import SuiteError
 from comun.messages import Role
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.code_watch import CodeWatch
+from experimento.supervision import windows
 
 
 def main(application: str, queue: str, name: str) -> int:
@@ -33,6 +35,8 @@ def main(application: str, queue: str, name: str) -> int:
     with _watch_import(queue):
         app = find_app(application)
     worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
+    if windows.IS_WINDOWS:
+        windows.listen_for_stop(lambda: signal.raise_signal(signal.SIGTERM))
     worker.start()
     return int(worker.exitcode or 0)
 
