@@ -139,6 +139,8 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
     page.run("hang=100%").keep()
     if page.is_written:
         page.run("end_to_end", Exit.NOT_MET).keep(verdict)
+        # A backlog would open the circuit before the next test begins.
+        wait_until(lambda: not page.project.get("/api/state").json()["outbox"]["size"], 120, step=1)
     with apply_tactic(page, "open_until"):
         page.run("end_to_end").keep(verdict)
     page.run("receptor set").keep()
