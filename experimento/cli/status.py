@@ -17,11 +17,11 @@ from comun.store.handshake import HandshakeRefused
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
-from experimento.supervision import external_workers, storage, target_status
+from experimento.supervision import external_workers, rollback, storage, target_status
 from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error
-from experimento.supervision.table import build_process_table
+from experimento.supervision.table import build_process_table, mark_held
 from experimento.system.suite_address import is_closed_local_port
 from observatorio.watch.alerts.health import read_failures
 from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
@@ -51,6 +51,7 @@ def command(*, check: bool = False) -> Exit:
         raise SuiteError("\n".join(causes)) if causes else make_not_running_error(settings)
     probes = Probes(suite.store, suite.url, suite.broker_url)
     processes = {name: _confirm_ready(name, process, probes) for name, process in processes.items()}
+    processes = mark_held(processes, rollback.list_held(settings.var_dir))
     has_targets_file = bool(suite.receptor.get("TARGETS") or settings.targets)
     for line in _describe_targets(suite, has_file=has_targets_file):
         echo(line)

@@ -3,6 +3,9 @@
 A record is a JSON file of steps in or below `VAR_DIR/faults`, written before the fault is injected. If the experiment
 is killed, the next `up` or `faults run` replays the record. Only its owner can read it, because commands
 and environments hold secrets.
+
+A record may also *hold* a supervised process: while the record's writer is alive, the supervisor neither restarts that
+process nor kills it for making no progress.
 """
 
 import json
@@ -96,15 +99,38 @@ def configure(url: str, settings: Mapping[str, str]) -> Step:
     return {"do": "configure", "url": url, "settings": dict(settings)}
 
 
-def keep(var_dir: Path, name: str, steps: Sequence[Step]) -> Path:
-    """Write a fault's undo record. Other processes ignore it while this process is alive. Raises OSError."""
+def keep(var_dir: Path, name: str, steps: Sequence[Step], *, holds: str = "") -> Path:
+    """Write a fault's undo record. No other process replays it while this one is alive. Raises OSError.
+
+    `holds` names the supervised process that is to stay down until then.
+    """
     folder = var_dir / FOLDER
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     path = _record(var_dir, name)
-    files.replace(
-        path, json.dumps({"fault": name, "by": os.getpid(), "born": read_start_time(os.getpid()), "steps": steps})
-    )
+    record = {"fault": name, "by": os.getpid(), "born": read_start_time(os.getpid()), "steps": steps}
+    files.replace(path, json.dumps(record | ({"holds": holds} if holds else {})))
     return path
+
+
+def list_held(var_dir: Path) -> set[str]:
+    """Return the names of the processes that a live experiment holds. An unreadable record holds none."""
+    names = set()
+    with suppress(OSError):
+        for path in (var_dir / FOLDER).glob(_PATTERN):
+            with suppress(OSError, TooLarge, ValueError, LookupError, TypeError, RecursionError):
+                record = files.read_json(path)
+                if _is_alive(record["by"], record["born"]):
+                    names.add(record["holds"])
+    return names
+
+
+def has_records(var_dir: Path, pid: int) -> bool:
+    """Return whether the process with this PID has left an undo record."""
+    return any((var_dir / FOLDER).glob(f"undo-*-{pid}.json"))
+
+
+def _is_alive(pid: int, born: str | None) -> bool:
+    return born is not None and read_start_time(pid) == born
 
 
 def forget(var_dir: Path, name: str) -> None:
@@ -148,8 +174,7 @@ def _replay_file(path: Path, own: str, *, last: bool) -> Iterator[str]:
     except (OSError, TooLarge, ValueError, LookupError, TypeError) as exc:
         yield _("{path}: no dice qué deshacer ({why}).", path=path, why=exc)
         return
-    is_alive = owner[1] is not None and read_start_time(owner[0]) == owner[1]
-    if is_alive and (owner[0], name) != (os.getpid(), own):
+    if _is_alive(*owner) and (owner[0], name) != (os.getpid(), own):
         return  # its experiment is still running
     errors = []
     for step in steps:
@@ -187,7 +212,7 @@ def _is_replaced(step: Step) -> bool:
 
 
 def _terminate(step: Step) -> None:
-    if step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
+    if _is_alive(step["pid"], step["born"]):
         with suppress(psutil.NoSuchProcess):
             signal_process(psutil.Process(step["pid"]), psutil.Process.terminate)
 
@@ -203,7 +228,7 @@ def _wait(step: Step) -> None:
         if is_protected(psutil.Process(step["pid"])):  # it got no signal, so it will not exit
             return
     until = time.monotonic() + _TIMEOUT
-    while step["born"] is not None and read_start_time(step["pid"]) == step["born"]:
+    while _is_alive(step["pid"], step["born"]):
         if time.monotonic() > until:
             raise TimeoutError(_("el proceso {pid} no termina", pid=step["pid"]))
         time.sleep(0.05)

@@ -16,7 +16,7 @@ from comun.reasons import reason
 from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
 from experimento.runs.events import EventKind, describe_exit_code
-from experimento.supervision import policy
+from experimento.supervision import policy, rollback
 from experimento.supervision.child import Child
 from experimento.supervision.console import KEPT_LINES, Console
 from experimento.supervision.dead_letter_notices import Notices
@@ -28,9 +28,11 @@ from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.problem_notices import ProblemNotices
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 from experimento.supervision.service_watch import ServiceWatch
+from experimento.supervision.table import mark_held
 
 T = TypeVar("T")
 READY_POLL = 0.05  # seconds between readiness probes
+HOLD_POLL = 0.05  # seconds between two checks that a fault still holds a process
 PROGRESS_POLL = 1.0  # seconds between progress polls
 READY_WARNING = 5.0  # seconds before reporting the processes that are not ready yet
 DRAIN_SILENCE = 5.0  # seconds of broker silence that end the drain; a restart would have finished by then
@@ -177,7 +179,7 @@ class Supervisor:
                 self._console.say(notice)
             if services := self._services.poll(time.time()):
                 await self._probe(partial(self._observer.report_services, services), None)
-                self._console.show(self._services.mark_paused(self._list_processes()))
+                self._show(self._services.mark_paused(self._list_processes()))
             for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
@@ -229,11 +231,16 @@ class Supervisor:
                 history = policy.Restarts()
                 child.given_up = False
             code = await self._run_once(child)
+            is_held = self._is_held(child)  # before publishing the exit, after which the experiment may release it
             self._publish()
             report_task = self._spawn(self._ends.tell())
             if child.stopping.is_set():
                 await report_task
                 return
+            if is_held:  # an experiment ended it, so this is no crash
+                history = policy.Restarts()
+                await self._wait_for_release(child, code)
+                continue
             if child.reloading:
                 continue
             self._services.note_exit(child.spec.name, time.time())
@@ -264,6 +271,25 @@ class Supervisor:
                 else _("«{name}» ha terminado ({how}). Se reinicia.", name=name, how=reason)
             )
             await _wait(child.retry, history.pause)
+
+    def _is_held(self, child: Child) -> bool:
+        return child.spec.name in rollback.list_held(self._var_dir)
+
+    async def _wait_for_release(self, child: Child, code: int) -> None:
+        """Leave a process down until its fault is undone, its experiment dies or the suite stops."""
+        name = child.spec.name
+        self._services.note_exit(name, time.time())
+        child.given_up = False
+        self._publish()
+        self._console.say(
+            _(
+                "«{name}» ha terminado ({how}). Un fallo inyectado lo retiene: se reinicia cuando acabe.",
+                name=name,
+                how=describe_exit_code(code),
+            )
+        )
+        while self._is_held(child) and not child.stopping.is_set():
+            await _wait(child.stopping, HOLD_POLL)
 
     async def _run_once(self, child: Child) -> int:
         try:
@@ -309,10 +335,12 @@ class Supervisor:
         self._publish()
 
     def _kill_hung_workers(self, work: WorkSnapshot | None) -> None:
+        held_names = rollback.list_held(self._var_dir)
         for child in self._children:
             queue = child.spec.queue
             pid = child.pid
-            if queue is None or pid is None or work is None or not work.heard or not child.ready.is_set():
+            should_work = child.ready.is_set() and child.spec.name not in held_names
+            if queue is None or pid is None or work is None or not work.heard or not should_work:
                 child.progress = None
                 continue
             waiting = work.waiting.get(queue, 0)
@@ -417,9 +445,12 @@ class Supervisor:
             for child in self._children
         }
 
+    def _show(self, processes: Mapping[str, Process]) -> None:
+        self._console.show(mark_held(processes, rollback.list_held(self._var_dir)))
+
     def _publish(self) -> None:
         processes = self._list_processes()
-        self._console.show(processes)
+        self._show(processes)
         try:
             publish(self._var_dir, replace(self._state, processes=processes))
         except OSError as exc:  # a full disk is no reason to stop

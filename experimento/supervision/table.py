@@ -1,7 +1,7 @@
 """Render the process table: once for `status`, and continuously for `up`."""
 
 import io
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 
 from rich import box
@@ -20,6 +20,7 @@ STATES = {  # state: label and style
     "ready": (N_("listo"), "green"),
     "stopped": (N_("detenido"), "dim"),
     "unresponsive": (N_("bloqueado"), "bold red"),  # shown, but never stored
+    "held": (N_("retenido por un fallo"), "yellow"),  # likewise
     "given up": (N_("abandonado"), "bold red"),
 }
 WIDE = 48  # minimum terminal width for the restarts column
@@ -34,6 +35,15 @@ class SuiteSnapshot:
     in_flight: int | None = None  # checks; None: the broker does not answer
     besides: Mapping[str, str] = field(default_factory=dict)  # extra rows below the table, by label
     shows_flow: bool = True  # False: the row of checks appears only if the broker does not answer
+
+
+def mark_held(processes: Mapping[str, Process], held_names: Container[str]) -> dict[str, Process]:
+    """Return the rows of the process table, with those that a fault keeps dead or paused as held."""
+    rows = dict(processes)
+    for name, process in processes.items():
+        if name in held_names and process.state in ("stopped", "unresponsive"):
+            rows[name] = process._replace(state="held")
+    return rows
 
 
 def build_process_table(processes: Mapping[str, Process], now: float) -> Table:

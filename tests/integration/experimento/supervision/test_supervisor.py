@@ -2,8 +2,10 @@
 
 import asyncio
 import errno
+import json
 import os
 import signal
+import subprocess
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -12,9 +14,11 @@ from pathlib import Path
 
 import pytest
 
+from comun.process_start import read_start_time
 from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
 from experimento.runs.events import EVENTS, EventKind
+from experimento.supervision import rollback
 from experimento.supervision import supervisor as module
 from experimento.supervision.console import Console
 from experimento.supervision.event_log import read_events
@@ -547,6 +551,50 @@ def test_a_worker_that_hangs_is_killed_and_starts_again(stage: Stage, monkeypatc
     assert "«platform» no avanza" in stage.output()
     assert "tiene 4 mensajes en su cola" in stage.output()
     assert looks > 50
+
+
+def test_a_held_process_stays_down_until_its_release_and_gets_no_backoff(stage: Stage) -> None:
+    async def meanwhile() -> None:
+        for number in range(1, 8):
+            await until(lambda: stage.pid("platform"))
+            rollback.keep(stage.var_dir, "platform-kill", [], holds="platform")
+            os.kill(stage.pid("platform"), signal.SIGKILL)
+            await until(lambda number=number: stage.output().count("Un fallo inyectado lo retiene") == number)
+            await asyncio.sleep(2 * module.HOLD_POLL)
+            assert read_supervised(stage.var_dir).processes["platform"].pid is None
+            rollback.replay(stage.var_dir, "platform-kill")
+        await until(lambda: stage.pid("platform"))
+        interrupt()
+
+    assert stage.run([shell("platform", STAYS)], meanwhile) is Exit.MET
+    assert "Se reinicia" not in stage.output()
+
+
+def test_a_held_worker_is_killed_for_hanging_only_after_its_holder_dies(
+    stage: Stage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(module, "PROGRESS_POLL", 0.01)
+    monkeypatch.setattr("experimento.supervision.policy.HANG_TIMEOUT", 0.1)
+    polls = 0
+
+    class Hanging(Quiet):
+        def work(self) -> WorkSnapshot | None:
+            nonlocal polls
+            polls += 1
+            return WorkSnapshot({"platform": 4}, {})
+
+    async def meanwhile() -> None:
+        await until(lambda: polls > 50)
+        assert "no avanza" not in stage.output()
+        holder.kill()
+        await until(lambda: "no avanza" in stage.output())
+        interrupt()
+
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as holder:
+        path = rollback.keep(stage.var_dir, "platform-pause", [], holds="platform")
+        owner = {"by": holder.pid, "born": read_start_time(holder.pid)}
+        path.write_text(json.dumps(json.loads(path.read_text()) | owner))
+        stage.run([shell("platform", STAYS, queue="platform")], meanwhile, Hanging())
 
 
 def test_a_command_that_cannot_start_is_given_up_and_the_others_go_on(stage: Stage) -> None:
