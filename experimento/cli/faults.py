@@ -344,7 +344,7 @@ def _run_locked_faults(
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
             "calcula con cada repetición.",
-            time=spoken(sum(estimate_min_seconds(load, fault) for fault in faults)),
+            time=spoken(sum(estimate_min_seconds(load, fault, is_suite=system is None) for fault in faults)),
         )
         echo(message)
     elif load.seconds > _LONG:

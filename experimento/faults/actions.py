@@ -13,6 +13,7 @@ from comun.i18n import language
 
 language.use(language.choose([], get_user_environment()))
 
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -30,13 +31,15 @@ from comun.config.durations import spoken
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.ids import get_key
-from comun.messages import QUEUES
+from comun.messages import QUEUES, Role
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
 from experimento.faults import detection
 from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
+from experimento.faults.early_end import EndWatch, make_end_check
 from experimento.faults.experiment import RepeatPlan
+from experimento.faults.guard import Guard
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
@@ -62,6 +65,7 @@ _LOAD_SETUP_TIMEOUT = 120.0  # seconds for the load to import its libraries and 
 _LOAD_START_TIMEOUT = 30.0  # further seconds for its first record
 _RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
 _active: dict[str, Path] = {}  # the history folder of each fault that is injected and not yet undone
+_guards: dict[str, Guard] = {}  # of the active faults that act on a process
 _locks = StepLocks()
 _states: list[ExperimentState] = []  # the current one, if any
 
@@ -214,8 +218,18 @@ def repeat(
         scope = FaultScope.of(configuration)
         state.fault = fault
         definition = scope.fault(fault)
+        watch = EndWatch()
+
+        def hold(now: Callable[[], int]) -> tuple[int, int]:
+            is_over = make_end_check(scope, definition)
+            started, ended = _inject(scope, fault, now, is_held=True)
+            watch.start(is_over, now, ended)
+            return started, ended
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
+            watch.stop()
+            if definition.ends_process and watch.is_still_over():  # its `start` would add a second instance
+                rollback.forget(scope.history, fault)
             times = _undo(scope, fault, now)
             if definition.ends_process:
                 name = definition.arguments["process"]
@@ -225,7 +239,7 @@ def repeat(
                     )
             return times
 
-        actions = detection.FaultActions(partial(_inject, scope, fault), undo, lambda: state.is_loading)
+        actions = detection.FaultActions(hold, undo, lambda: state.is_loading, watch.get_span)
         folder = Path(files.read_text(state.pointer))
         state.injected, state.undone = detection.run_detection(
             scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
@@ -304,8 +318,12 @@ def _forget_experiment() -> None:
     _locks.release(keep=_active.values())
 
 
-def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, int]:
-    """Inject a fault, and return when the injection started and ended."""
+def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: bool = False) -> tuple[int, int]:
+    """Inject a fault, and return when the injection started and ended.
+
+    If it `is_held`, the suite's supervisor does not repair its process before the undo. The API is never held: it
+    serves the monitor's reports, so none could come.
+    """
     definition = scope.fault(fault)
     _take_lock(scope)
     target = scope.target(fault)
@@ -313,6 +331,11 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     if confirmation := scope.find_confirmation(fault):
         confirmation.require_working()
+    if is_held and scope.system is None and definition.process != Role.API.id:
+        target.held_process = definition.process
+    # The fault of a direct call may outlive its caller, for another process to end it.
+    if _states and definition.process and fault not in _guards and sys.platform != "win32":
+        _guards[fault] = Guard(scope.history)
     _active[fault] = scope.history
     fault_events.record_fault_event(
         "" if scope.system else target.broker_url, target.history, fault, EventKind.INJECTED
@@ -320,6 +343,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int,
     start = now()
     INJECTIONS[definition.action](target, **definition.arguments)
     end = now()  # the time of the confirmation is not part of the injection
+    target.wait_for_supervisor()
     if confirmation:
         confirmation.require_broken()
     return start, end
@@ -336,6 +360,8 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
     rollback.replay(scope.history, fault, experiments=False)
     release_clients()
     end = now()
+    if guard := _guards.pop(fault, None):
+        guard.dismiss()
     if was_active:
         fault_events.record_fault_event(
             "" if scope.system else get_running_suite(scope.settings).store, scope.history, fault, EventKind.UNDONE

@@ -56,6 +56,11 @@ class Fault:
         return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])
 
     @property
+    def process(self) -> str:
+        """The name of the process that it kills, pauses or stops; "" if it acts on none."""
+        return str(self.arguments.get("process", ""))
+
+    @property
     def ends_process(self) -> bool:
         """Whether its process has to be started again."""
         return self.action in ("kill", "restart", "deploy")

@@ -15,11 +15,13 @@ from urllib.parse import quote
 from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.store import heartbeat
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad, RepeatPlan
 from experimento.faults.observers import Source
 from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
 from experimento.faults.observers.observer import StateObserver
+from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.url import StateUrl, SuiteTarget
 from experimento.faults.outcome import SPAN, STABLE_TIME
 from experimento.faults.repetition import Controls, Repeater
@@ -119,6 +121,7 @@ _PERIODS = 5  # the default timeout allows for at least this many polls of the m
 _CHECK_SECONDS = 1.0  # seconds in which a command that follows a log may fail
 _LOG_POLL = 0.01  # seconds
 _HTTP_POLL = 0.05  # seconds
+_PANEL_LINGER = 1_500_000  # microseconds in which an open panel shows a report too: its poll, and the API's cache
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +140,7 @@ class FaultActions:
     inject: Callable[[Callable[[], int]], tuple[int, int]]
     undo: Callable[[Callable[[], int]], tuple[int, int]]
     is_loading: Callable[[], bool]
+    get_early_end: Callable[[], tuple[int, int] | None] = lambda: None  # as in `Controls`
 
 
 def run_detection(
@@ -150,7 +154,7 @@ def run_detection(
     monitor = resolve_monitor(scope, fault)
     requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
-    with closing(open_source(monitor, scope)) as source, ThreadPoolExecutor(1) as pool:
+    with closing(_choose_source(monitor, scope, fault, repeat)) as source, ThreadPoolExecutor(1) as pool:
         observations = create_observations(fault, repeat, monitor, source)
         started = now()
         repetitions = observations["repetitions"]
@@ -175,8 +179,11 @@ def run_detection(
             return not actions.is_loading() or (now() >= recovery_visible_at and (is_watched or is_cut_short()))
 
         inject, undo = (partial(pool.submit, action, now) for action in (actions.inject, actions.undo))
-        controls = Controls(now, time.sleep, inject, undo, partial(requests.is_serving, observations))
-        repeater = Repeater(observations, StateObserver(source, now), controls, round(fault.recovers * 1e6))
+        is_serving = partial(requests.is_serving, observations)
+        controls = Controls(now, time.sleep, inject, undo, is_serving, actions.get_early_end)
+        linger = _PANEL_LINGER if isinstance(source, SuitePanel) else 0
+        observer = StateObserver(source, now)
+        repeater = Repeater(observations, observer, controls, round(fault.recovers * 1e6), linger=linger)
         detection.write_observations(folder, observations)
         repeater.run(after_repetition)
         # The load goes on until it can show the recovery from the last repetition.
@@ -198,11 +205,12 @@ def choose_timing(repeat: RepeatPlan, period: float | None) -> Timing:
     return Timing(period, period or repeat.limit or SPREAD, timeout)
 
 
-def estimate_min_seconds(load: FaultLoad, fault: Fault) -> float:
+def estimate_min_seconds(load: FaultLoad, fault: Fault, *, is_suite: bool = False) -> float:
     """Return the duration of a fault's experiment if detection and recovery take no time."""
     if (repeat := load.repeat) is None:
         return load.seconds
-    waits = repeat.times * choose_timing(repeat, None).spread / 2
+    shortest_period = heartbeat.PERIOD if is_suite else None
+    waits = repeat.times * choose_timing(repeat, shortest_period).spread / 2
     repetitions = repeat.times * fault.lasts + max(waits + (STABLE_TIME + SPAN) / 1e6, repeat.healthy)
     return load.before + max(load.seconds, repetitions)
 
@@ -254,10 +262,25 @@ def describe_missing_monitor(file: object) -> str:
     )
 
 
+def _choose_source(monitor: Monitor, scope: FaultScope, fault: Fault, repeat: RepeatPlan) -> Source:
+    """Start reading the monitor, or the panel for a fault of the suite's own processes. Raises SuiteError.
+
+    The call center's incidents are about its answers. None opens for a dead log manager or service, and one opens for
+    a dead receptor only after the checks' deadline.
+    """
+    if scope.system is None and fault.process and not repeat.reads_incidents:
+        return SuitePanel(_find_monitor_api(scope), fault.process)
+    return open_source(monitor, scope)
+
+
+def _find_monitor_api(scope: FaultScope) -> MonitorApi:
+    return MonitorApi.at(get_running_suite(scope.settings).url, scope.settings)
+
+
 def open_source(monitor: Monitor, scope: FaultScope) -> Source:
     """Start reading a monitor. Raises SuiteError."""
     if monitor.target or scope.system is None:
-        return SuiteTarget(MonitorApi.at(get_running_suite(scope.settings).url, scope.settings), monitor.target)
+        return SuiteTarget(_find_monitor_api(scope), monitor.target)
     if monitor.url:
         return StateUrl(monitor)
     patterns = StatePatterns(monitor.down, monitor.up)
@@ -304,10 +327,10 @@ def _find_missing_key(scope: FaultScope, faults: Sequence[Fault]) -> str:
 
 def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, source: Source) -> Observations:
     """Return the record of an experiment that has not started yet. Raises SuiteError."""
-    times = choose_timing(repeat, source.period() if isinstance(source, SuiteTarget) else None)
+    times = choose_timing(repeat, source.period() if isinstance(source, SuiteTarget | SuitePanel) else None)
     return {
         "fault": fault.name,
-        "source": monitor.source,
+        "source": "panel" if isinstance(source, SuitePanel) else monitor.source,
         "monitor": source.name,
         "seed": repeat.seed,
         "spread": round(times.spread * 1e6),

@@ -39,6 +39,7 @@ class RepeatPlan:
     healthy: float = 0.0  # the least time in which false alarms are counted
     stops_early: bool = False  # once the remaining repetitions cannot change the verdict
     hold: float = 0.0  # the least time for which each fault stays active; `build_experiment` takes it from the fault
+    reads_incidents: bool = False  # the suite's file has `[monitor] target`, which applies to every fault
 
 
 @dataclass(frozen=True, slots=True)

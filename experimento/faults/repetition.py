@@ -33,16 +33,28 @@ class Controls:
     inject: Action
     undo: Action
     is_serving: Callable[[int], bool | None] = lambda _since: True  # None: no request since that time has ended
+    # When the latest fault was last seen active, and first seen over; None unless it has ended without its undo.
+    get_early_end: Callable[[], tuple[int, int] | None] = lambda: None
 
 
 class Repeater:
     """Run the repetitions that `observations` plans, and record them in it."""
 
     def __init__(
-        self, observations: Observations, observer: StateObserver, controls: Controls, recovers: int = 0
+        self,
+        observations: Observations,
+        observer: StateObserver,
+        controls: Controls,
+        recovers: int = 0,
+        *,
+        linger: int = 0,
     ) -> None:
-        """`recovers` is the time that the component may need to work again after the undo."""
+        """`recovers` is the time that the component may need to work again after the undo.
+
+        `linger` is the time for which a fault is kept after its report.
+        """
         self._observations = observations
+        self._linger = linger
         self._observer = observer
         self._controls = controls
         self._now = controls.now
@@ -50,6 +62,7 @@ class Repeater:
         self._recovers = recovers
         self._recovery_timeout = observations["timeout"] + recovers
         self._quiet_period = _QUIET_PERIODS * period if (period := observations["period"]) else observations["spread"]
+        self._undone = 0  # the end of the latest undo
         self._was_down = False  # an old "down" line may still hold, and no `up` pattern can show otherwise
 
     def run(self, after_each: Callable[[], ObstacleCode | None]) -> None:
@@ -80,7 +93,7 @@ class Repeater:
 
     def _wait_for_service(self, repetition: Repetition) -> ObstacleCode | None:
         """Wait until requests are served again, since a monitor may report "up" before the component is ready."""
-        undone = repetition["recovery"]["end"]
+        undone = self._undone
         is_serving = self._controls.is_serving
         deadline = undone + self._recovers + _CONFIRMATION
         self.watch(lambda: is_serving(undone) is not None or self._now() >= deadline)
@@ -168,6 +181,7 @@ class Repeater:
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
         failure = self._observe_action(self._controls.inject, ReportedState.DOWN, self._observations["timeout"])
+        self._excuse_if_over(failure)
         if not self._observations["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
             # A slow monitor and a wrong pattern look alike until the pattern matches.
             if self._poll_until(
@@ -178,12 +192,16 @@ class Repeater:
             # A monitor that is slow to report a fault may be as slow to reset.
             self._quiet_period = max(self._quiet_period, (observer.changes[-1].at - failure["end"]) * 3 // 2)
             self._prove_earlier_misses()
-        if (undo_at := failure["end"] + self._observations.get("hold", 0)) > self._now():
+        undo_at = max(failure["end"] + self._observations.get("hold", 0), (failure["at"] or 0) + self._linger)
+        if undo_at > self._now():
             self._poll_until(lambda: False, undo_at)
         is_visible = failure["outcome"] == "seen" and observer.shows_up
         recovery = self._observe_action(
             self._controls.undo, ReportedState.UP, self._recovery_timeout if is_visible else 0
         )
+        self._undone = recovery["end"]
+        if early_end := self._controls.get_early_end():  # the undo had nothing left to do
+            recovery["start"], recovery["end"] = early_end
         if not is_visible:
             code: ObstacleCode = "no_up" if failure["outcome"] == "seen" else "undetected"
             recovery |= {"outcome": "unobserved", "at": None, "obstacle": {"code": code, "detail": ""}}
@@ -192,6 +210,20 @@ class Repeater:
         if not is_visible:
             self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}
+
+    def _excuse_if_over(self, failure: Sighting) -> None:
+        """Count no miss for a fault that ended before its timeout.
+
+        A fault that ended unreported after 1 s shows only that the monitor needs more than 1 s.
+        """
+        early_end = self._controls.get_early_end()
+        if early_end is None or failure["outcome"] == "seen":
+            return
+        last_active, _first_over = early_end
+        if last_active < failure["end"] + self._observations["timeout"]:
+            failure["outcome"] = "unobserved"
+            failure["after"] = min(failure["after"], last_active)
+            failure["obstacle"] = {"code": "ended_early", "detail": ""}
 
     def _observe_action(self, action: Action, state: ReportedState, timeout: int) -> Sighting:
         """Run an action, and wait up to `timeout` after its end until the monitor reports `state`."""

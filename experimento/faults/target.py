@@ -1,6 +1,7 @@
 """The target of a fault: the suite in VAR_DIR, or the system of an experiment file with its `[[fault]]` commands."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+import signal
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
@@ -32,13 +33,13 @@ from experimento.faults.catalogue import (
 from experimento.faults.confirmation import Confirmation
 from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
 from experimento.processes.instance import Instance
-from experimento.processes.pids import find_pids
+from experimento.processes.pids import find_main_pids, find_pids
 from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.probes import Probes
 from experimento.supervision.protection import signal_process
-from experimento.supervision.restart import wait_for_replacement
+from experimento.supervision.restart import KILL_TIMEOUT, send_signal, wait_for_replacement
 from experimento.supervision.running import Running, read_supervised
 from experimento.system import containers
 from experimento.system.commands import run_fault_command
@@ -165,6 +166,7 @@ class FaultTarget:
 
     system: System | None = None  # None: the suite
     load_began = 0  # microseconds since the epoch; 0 if unknown
+    held_process = ""  # the one that the supervisor must leave down until the undo
 
     def __init__(self, fault: str, settings: Settings | None = None) -> None:
         """Raises SuiteError if no suite is running."""
@@ -188,6 +190,23 @@ class FaultTarget:
         process = get_running_suite(self.settings).processes[name]
         return process.state == "ready" and process.pid is not None and read_start_time(process.pid) is not None
 
+    def is_replaced(self, name: str, earlier_pids: Container[int]) -> bool:
+        """Return whether a process has a successor that is none of `earlier_pids`. Raises SuiteError, psutil.Error."""
+        if (pid := get_running_suite(self.settings).processes[name].pid) is None:
+            return False
+        workers = psutil.Process(pid).children() if name == "api" else []  # granian replaces them itself
+        return any(candidate not in earlier_pids for candidate in (pid, *(worker.pid for worker in workers)))
+
+    def wait_for_supervisor(self) -> None:
+        """Wait until the supervisor has seen a held process exit. After the release, it would count that as a crash."""
+
+        def has_noticed() -> bool:
+            pid = get_running_suite(self.settings).processes[self.held_process].pid
+            return pid is None or read_start_time(pid) is not None
+
+        if self.held_process:
+            wait_until(has_noticed, _DEATH)
+
     @contextmanager
     def signalling(self, name: str) -> Iterator[None]:
         """Turn a failed signal into SuiteError, and drop the undo record, which would start a second instance."""
@@ -208,7 +227,12 @@ class FaultTarget:
             return [pid, *(child.pid for child in psutil.Process(pid).children(recursive=True))]
 
     def started_again(self, name: str, ending: int | None = None) -> None:
-        """Write the undo record that restarts a killed process. The suite needs none: its supervisor restarts it."""
+        """Write the undo record that restarts a killed process.
+
+        The suite's supervisor restarts it, so here the record has no steps, and is needed only to hold the process.
+        """
+        if self.held_process:
+            self.undone_by()
 
     def kill(self, name: str, busy: str = "") -> None:
         """Kill a process; with `busy`, a "worker" or its "child" in the middle of a task. Raises SuiteError."""
@@ -230,13 +254,17 @@ class FaultTarget:
         return pids
 
     def restart(self, name: str) -> None:
-        """Stop a process gracefully and wait for its replacement. Raises SuiteError."""
+        """Stop a process gracefully and, unless it is held, wait for its replacement. Raises SuiteError."""
         old_pid = self.suite.processes[name].pid if name in self.suite.processes else None
         if old_pid is None:
             raise SuiteError(_("«{name}» no está en marcha.", name=name))
+        self.started_again(name)
         with self.signalling(name):
             signal_process(psutil.Process(old_pid), psutil.Process.terminate)
-        wait_for_replacement(self.settings.var_dir, name, old_pid)
+        if not self.held_process:
+            wait_for_replacement(self.settings.var_dir, name, old_pid)
+        elif not wait_until(lambda: read_start_time(old_pid) is None, KILL_TIMEOUT):
+            send_signal(old_pid, signal.SIGKILL)
 
     def pid(self, name: str) -> int:
         """Return a process's PID; for the API, the PID of one of its workers. Raises SuiteError."""
@@ -253,7 +281,7 @@ class FaultTarget:
         raise SuiteError(_("No hay ningún fallo «{name}»: véase «faults list».", name=name))
 
     def undone_by(self, *steps: rollback.Step) -> None:
-        rollback.keep(self.history, self._fault, steps)
+        rollback.keep(self.history, self._fault, steps, holds=self.held_process)
 
     def store(self, *words: str) -> Any:
         return store.command(self.broker_url, *words)
@@ -295,6 +323,15 @@ class ApplicationTarget(FaultTarget):
 
     def is_running(self, name: str) -> bool:
         return is_process_running(self._processes[name], self._folder, self.system.journals)
+
+    def is_replaced(self, name: str, earlier_pids: Container[int]) -> bool:
+        # A match is not enough: another instance, or a pool process that outlived its parent, matches too.
+        process = self._processes[name]
+        if process.part == "child":
+            pids = find_pids(process.model_copy(update={"part": "group"}), self._folder, self.system.journals)
+        else:
+            pids = find_main_pids(process, self._folder, self.system.journals)
+        return any(pid not in earlier_pids for pid in pids)
 
     def pids(self, name: str) -> list[int]:
         return find_pids(self._processes[name], self._folder, self.system.journals)
@@ -346,6 +383,9 @@ class CommandTarget(ApplicationTarget):
 
     def is_running(self, name: str) -> bool:
         return is_table_running(self.system, self._processes[name])
+
+    def is_replaced(self, name: str, earlier_pids: Container[int]) -> bool:
+        return self.is_running(name)  # it has no PID on this machine
 
     def kill(self, name: str, busy: str = "") -> None:
         instance = require_instance(self.system, name)

@@ -25,6 +25,9 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
     "no_up": N_("[monitor] no tiene «up», así que no se ve la recuperación"),
     "already_down": N_("el monitor ya daba el componente por caído antes del fallo: {detail}"),
     "undetected": N_("el monitor no informó del fallo"),
+    "ended_early": N_(
+        "el fallo no se pudo mantener: algo reinició o reanudó el componente antes de agotarse el plazo del monitor"
+    ),
     "refuted": N_("un requisito ya no se puede cumplir; con --repeat se hacen todas"),
     "unrecovered": N_("las peticiones seguían fallando al acabar el plazo de recuperación"),
     "load_ended": N_("la carga terminó antes que las repeticiones"),

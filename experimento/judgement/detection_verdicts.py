@@ -41,7 +41,7 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
     stopped = detection.explain_early_end(observations)
     if requirement.subject == FALSE_ALARMS:
         item = _judge_false_alarms(requirement, observations, sightings, is_complete=not stopped)
-    elif all(sighting["outcome"] == "unobserved" for sighting in sightings):
+    elif _shows_nothing(requirement, sightings):
         causes = detection.list_obstacles(sightings) or [stopped or _("el monitor no informó del fallo")]
         return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([_("ninguna repetición observada"), *causes]))
     elif requirement.kind is MetricKind.COUNT:
@@ -51,6 +51,14 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
     if stopped and item["verdict"] != Verdict.NOT_MET:
         return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {stopped}"}
     return item
+
+
+def _shows_nothing(requirement: Requirement, sightings: Sequence[Sighting]) -> bool:
+    """Return whether no repetition says anything. A fault that ended unreported after 12 s does break a 10 s limit."""
+    if any(sighting["outcome"] != "unobserved" for sighting in sightings):
+        return False
+    _certain, possible = _count_successes(requirement, sightings)
+    return possible == len(sightings)
 
 
 def is_refuted(requirement: Requirement, observations: Observations, tested: int) -> bool:
@@ -216,6 +224,8 @@ def _describe_reports(requirement: Requirement, sightings: Sequence[Sighting], o
         text = _("el monitor avisó de {good} de {total} fallos dentro de {time}", **values)
     if missed := detection.count_sightings(sightings, "missed"):
         return [text, _("{n} sin detectar", n=count(missed))]
+    if not detection.count_sightings(sightings, "seen"):
+        return [text]
     longest = max(detection.get_report_time(sighting) or 0 for sighting in sightings)
     return [_("{reports}, y el aviso más lento tardó {time}", reports=text, time=format_duration(longest))]
 

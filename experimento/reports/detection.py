@@ -9,7 +9,15 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.masking import discount_added_answers
-from experimento.judgement.models import Detection, IncidentEntry, Incidents, Percentile, ReportTimes, Summary
+from experimento.judgement.models import (
+    Detection,
+    IncidentEntry,
+    Incidents,
+    Percentile,
+    RepetitionEntry,
+    ReportTimes,
+    Summary,
+)
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
@@ -26,6 +34,7 @@ _SOURCES = {
     "command": N_("la salida de «{name}»"),
     "url": N_("la dirección {name}"),
     "target": N_("el destino «{name}» del monitor de la suite"),
+    "panel": N_("el estado de «{name}» en el panel de la suite (/api/state)"),
 }
 
 
@@ -86,6 +95,8 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
     format_times = _format_times_with_intervals if for_programs else _format_report_times
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
+    if early_ends := _describe_early_ends(detection):
+        yield _("Duración real del fallo"), early_ends
     if failures["percentiles"]:
         yield _("Tiempo de detección"), format_times(failures)
     if detection["recoveries"]["percentiles"]:
@@ -100,6 +111,28 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
         text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
         yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
+
+
+def _describe_early_ends(detection: Detection) -> str:
+    """Describe the faults that something else ended; "" if there were none."""
+    repetitions = detection["repetitions"]
+    durations = [entry["undone"] - entry["injected"] for entry in repetitions if _has_ended_early(entry, detection)]
+    if not durations:
+        return ""
+    return _(
+        "de {shortest} a {longest} en {n} de {total} repeticiones, hasta que algo reinició o reanudó el "
+        "componente, sin contar su arranque",
+        shortest=format_duration(min(durations)),
+        longest=format_duration(max(durations)),
+        n=count(len(durations)),
+        total=count(len(repetitions)),
+    )
+
+
+def _has_ended_early(entry: RepetitionEntry, detection: Detection) -> bool:
+    """Return whether a fault ended before its undo was due: at its report or timeout, and after its least time."""
+    waited = detection["timeout"] if entry["detection"] is None else entry["detection"]
+    return entry["undone"] - entry["injected"] < max(waited, detection.get("hold", 0))
 
 
 def _format_report_times(times: ReportTimes) -> str:

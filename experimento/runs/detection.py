@@ -27,6 +27,7 @@ ObstacleCode = Literal[
     "no_up",  # the monitor's description has no `up` pattern
     "already_down",  # the monitor reported the component as down before the fault
     "undetected",  # the failure was not reported, so there was no recovery to report
+    "ended_early",  # something else ended the fault before the monitor's time was up
     "refuted",  # the remaining repetitions could not have changed the verdict
     "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
@@ -59,7 +60,7 @@ class Repetition(TypedDict):
 
     wait: Integer  # the random wait before the injection
     failure: Sighting
-    recovery: Sighting
+    recovery: Sighting  # if the fault ended before its undo, `start` and `end` enclose that moment instead
     ended: NotRequired[Integer]  # the monitor and the service had recovered, or the wait for that was over
 
 
@@ -74,8 +75,8 @@ class Observations(TypedDict):
     """The content of `detection.json`."""
 
     fault: Text
-    source: Text  # the key of `[monitor]` that was read: "log", "command", "url" or "target"
-    monitor: Text  # its path, program, URL or target name, without secrets
+    source: Text  # the key of `[monitor]` that was read: "log", "command", "url" or "target"; or else "panel"
+    monitor: Text  # its path, program, URL, target or process name, without secrets
     seed: Integer
     spread: Integer  # each wait is uniform between 0 and this
     period: Integer | None  # the monitor's polling period, if known

@@ -121,9 +121,19 @@ def test_interrupted_it_ends_the_suite_of_its_own_and_leaves_nothing_of_it(
     assert list((tmp_path / "var" / rollback.FOLDER).iterdir()) == []
 
 
-def test_what_a_killed_experiment_left_is_undone_by_the_next(
+def test_a_paused_process_is_resumed_when_the_command_is_killed(suite: Suite, paused: subprocess.Popen[str]) -> None:
+    pid = suite.pid("platform")
+    paused.kill()
+    wait_until(lambda: '"undone"' in suite.read(suite.var_dir / "events.jsonl"), 30)
+    assert (suite.pid("platform"), stopped(suite, "platform")) == (pid, False)
+
+
+def test_what_a_killed_experiment_and_its_guard_left_is_undone_by_the_next(
     suite: Suite, paused: subprocess.Popen[str], tmp_path: Path
 ) -> None:
+    descendants = psutil.Process(paused.pid).children(recursive=True)
+    (guard,) = [process for process in descendants if "experimento.faults.guard" in process.cmdline()]
+    guard.kill()
     paused.kill()
     paused.wait()
     assert stopped(suite, "platform")

@@ -27,6 +27,7 @@ class SimulatedMonitor:
     is_broken: bool = False
     command: int = 0  # the duration of an injection, which takes effect at its end
     start_up: int = 0  # the time after the undo for which requests still fail, unseen by the monitor
+    repaired_after: int | None = None  # something else ends each fault after this time
     log: list[str] = field(default_factory=lambda: ["UP"])
     name: str = "monitor.log"
 
@@ -43,8 +44,13 @@ class SimulatedMonitor:
             self._poll(self.next_poll)
             self.next_poll += self.period
 
+    def get_early_end(self, at=None):
+        if self.repaired_after is None or (at or self.now) < self.broken_from + self.repaired_after:
+            return None
+        return (self.broken_from + self.repaired_after,) * 2
+
     def _poll(self, at):
-        if self.is_broken and at >= self.broken_from and self.faults not in self.ignores:
+        if self.is_broken and not self.get_early_end(at) and at >= self.broken_from and self.faults not in self.ignores:
             self.failures += 1
             if self.failures == self.threshold or (self.repeats_down and self.failures > self.threshold):
                 self.log.append("DOWN")
@@ -90,7 +96,7 @@ class SimulatedMonitor:
             "period": self.period, "timeout": timeout, "poll": poll, "planned": times, "repetitions": [],
             "false_alarms": [], "healthy": 0, "blind": 0, "stopped": None, "hold": hold,
         }  # fmt: skip
-        controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo, self.is_serving)
+        controls = Controls(lambda: self.now, self.sleep, self.inject, self.undo, self.is_serving, self.get_early_end)
         repeater = Repeater(observations, StateObserver(self, controls.now), controls, 30 * SECOND)
         repeater.run(lambda: after_each(observations))
         end = self.now + 3 * self.period

@@ -49,6 +49,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         return None
     if system is not None and monitor is None:
         raise click.UsageError(describe_missing_monitor(system.file))
+    reads_incidents = system is None and monitor is not None
     monitor = monitor or Monitor(target=CALL_CENTER)
     if system is None and monitor.target != CALL_CENTER:
         raise click.UsageError(_('En un archivo de la propia suite, [monitor] solo admite target = "default".'))
@@ -92,4 +93,5 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         limit=max(limits, default=None),
         healthy=healthy,
         stops_early=not explicit_times,
+        reads_incidents=reads_incidents,
     )

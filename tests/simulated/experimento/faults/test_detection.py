@@ -300,3 +300,38 @@ def test_the_advised_repetitions_refute_the_whole_run(good, total, tested):
 @pytest.mark.parametrize(("line", "has_hint"), [("a DOWN (no echo)", True), ("a DOWN", False)])
 def test_an_unmatched_line_with_parentheses_gets_a_hint_about_regular_expressions(line, has_hint):
     assert ("expresiones regulares" in describe_obstacle({"code": "unmatched", "detail": line})) == has_hint
+
+
+class BlindMonitor(SimulatedMonitor):
+    """Always says "up", which proves that the right source is read."""
+
+    def read(self):
+        self.log = ["UP"]
+        return super().read()
+
+
+@pytest.mark.parametrize(
+    ("lasted", "text", "verdict"),
+    [
+        (1, "detection_p50<5s", "inconclusive"),  # it was over before the limit
+        (1, "misses==0", "inconclusive"),
+        (8, "detection_p95<5s", "not_met"),  # it outlasted the limit without a report
+        (8, "misses==0", "inconclusive"),  # but not the timeout
+    ],
+)
+def test_a_fault_that_something_else_ends_counts_only_for_as_long_as_it_lasted(lasted, text, verdict):
+    observations = BlindMonitor(repaired_after=round(lasted * SECOND)).observe(3)
+    assert summary_of(observations, text)["requirements"][0]["verdict"] == verdict
+    outages = [entry["recovery"]["end"] - entry["failure"]["start"] for entry in observations["repetitions"]]
+    assert outages == [lasted * SECOND] * 3
+
+
+def test_the_report_gives_the_real_duration_of_a_fault_that_was_not_held():
+    def list_rows(monitor):
+        return dict(list_detection_rows(summary_of(monitor.observe(9), "misses==0")))
+
+    rows = list_rows(SimulatedMonitor(repaired_after=SECOND))
+    assert " ".join(rows["Duración real del fallo"].split()).startswith("de 1 s a 1 s en 3 de 3 repeticiones")
+    assert "no se pudo mantener" in rows["Sin observar"]
+    assert "Fallos no detectados" not in rows
+    assert "Duración real del fallo" not in list_rows(SimulatedMonitor(ignores=(2,)))
