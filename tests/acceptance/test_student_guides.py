@@ -69,7 +69,17 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> No
     page.run("replicas.py stop")
 
 
-@pytest.mark.page("faults", sections=["Detection and masking"], ports=[5200])
+@pytest.mark.page("faults", sections=["Example: time the detection of a dead receptor"])
+def test_the_panel_is_timed_on_a_dead_receptor(page: Page) -> None:
+    if not page.is_written:
+        page.replacements["callcenter-kill"] = "callcenter-kill --repeat 2 --duration 10s --threads 10"
+    output = page.run("faults run", *([Exit.MET] if page.is_written else ANY_VERDICT))
+    output.keep(("^callcenter-kill:", "…$"), ("^  (met|cumple|no |inc)", "^$"), ("", "^$"), ("", "^$"))
+    assert output.has("(0 de 2|0 of 72|0 de 72)")
+    assert not output.has("Duración real|Real duration")
+
+
+@pytest.mark.page("faults", sections=["Example: a monitor that writes a log"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     if not page.is_written:
