@@ -38,6 +38,7 @@ from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
 from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import echo
+from experimento.reports.judge_folder import store_fault_times
 from experimento.runs import detection, records, run_folder, trails
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
@@ -117,7 +118,8 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
     if errors := list_errors(entries):
         return FaultRun(fault, failed=tuple(errors), output=output.name)
     try:
-        run = run_folder.read_run(Path(files.read_text(folder / "folder")))
+        run_path = Path(files.read_text(folder / "folder"))
+        run = run_folder.read_run(run_path)
         scope = FaultScope.of_file(sandbox.settings, path)
         fault_run = measure_fault(
             fault,
@@ -127,6 +129,8 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
             back=read_restart_time(entries),
             steady=is_steady_after(entries),
         )
+        if fault_run.result:
+            store_fault_times(run_path, run, fault_run.result.times)
         return replace(fault_run, report=f"{folder.name}/{run.name}/report.html")
     finally:
         shutil.rmtree(sandbox.var_dir / rollback.FOLDER / BURST, ignore_errors=True)

@@ -153,7 +153,7 @@ def _set_hold_time(
     if repeat and all(requirement.of_monitor for requirement in required):
         title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)
         return replace(fault, lasts=0, title=title)
-    # A process that its parent or supervisor replaces cannot be kept down, and waiting would only dilute its outage.
+    # In a single fault, a parent or supervisor replaces its process at once, and waiting would only dilute the outage.
     stays_down = fault.ends_process and any(
         process.name == fault.arguments["process"] and process.start and process.part != "child"
         for process in (system.tables.process if system else ())
