@@ -70,7 +70,17 @@ def test_only_the_system_that_detects_and_masks_a_crash_passes(page: Page) -> No
     page.run("replicas.py stop")
 
 
-@pytest.mark.page("faults", sections=["Detection and masking"], ports=[5200])
+@pytest.mark.page("faults", sections=["Example: time the detection of a dead receptor"])
+def test_the_panel_is_timed_on_a_dead_receptor(page: Page) -> None:
+    if not page.is_written:
+        page.replacements["callcenter-kill"] = "callcenter-kill --repeat 2 --duration 10s --threads 10"
+    output = page.run("faults run", *([Exit.MET] if page.is_written else ANY_VERDICT))
+    output.keep(("^callcenter-kill:", "…$"), ("^  (met|cumple|no |inc)", "^$"), ("", "^$"), ("", "^$"))
+    assert output.has("(0 de 2|0 of 72|0 de 72)")
+    assert not output.has("Duración real|Real duration")
+
+
+@pytest.mark.page("faults", sections=["Example: a monitor that writes a log"], ports=[5200])
 @pytest.mark.usefixtures("replicas")
 def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     if not page.is_written:
@@ -139,6 +149,8 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
     page.run("hang=100%").keep()
     if page.is_written:
         page.run("end_to_end", Exit.NOT_MET).keep(verdict)
+        # A backlog would open the circuit before the next test begins.
+        wait_until(lambda: not page.project.get("/api/state").json()["outbox"]["size"], 120, step=1)
     with apply_tactic(page, "open_until"):
         page.run("end_to_end").keep(verdict)
     page.run("receptor set").keep()
