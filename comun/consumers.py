@@ -1,5 +1,6 @@
 """Find the suite's queues that no worker serves, and word the cure. `status`, the panel and the verdict share both."""
 
+import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -69,10 +70,18 @@ def describe_problems(
             _(
                 "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
                 "Si ya está en marcha, compruebe su -Q y que tiene el mismo BROKER_URL que la API del monitor. "
-                "Si lo suspendió con Ctrl-Z, reanúdelo con fg."
+                "{advice}",
+                advice=advise_resuming(),
             )
         )
     return problems
+
+
+def advise_resuming() -> str:
+    """Say how to resume a process that its terminal has suspended. A Windows console does so while text is selected."""
+    if sys.platform == "win32":
+        return _("Si hay texto seleccionado en su ventana, pulse Esc.")
+    return _("Si lo suspendió con Ctrl-Z, reanúdelo con fg.")
 
 
 def _describe_wrong_worker(queue: str, pid: int) -> str:

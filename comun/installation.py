@@ -3,7 +3,7 @@
 Imports only the standard library and runs on old Pythons, because it is used before the dependencies are checked.
 """
 
-import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -13,6 +13,8 @@ from pathlib import Path
 
 DISTRIBUTION = "experimento-de-disponibilidad"
 MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language` replaces it with the user's own
+
+_PLAIN_ON_WINDOWS = re.compile(r"[\w./\\:=+*?-]+")
 
 ROOT = Path(__file__).resolve().parent.parent  # the code: a checkout, or site-packages
 IS_INSTALLED = any(ROOT.glob(DISTRIBUTION.replace("-", "_") + "-*.dist-info"))
@@ -31,6 +33,8 @@ def invoked_command(script: str, interpreter: str) -> str:
     """Return the command as the user typed it, from `sys.argv[0]` and the interpreter's own `argv[0]`."""
     if Path(script).stem == "experimento":
         return _shorten_program(script)
+    if sys.platform == "win32":  # a venv's python.exe starts the base interpreter, under that one's name
+        interpreter = sys.executable
     return f"{_shorten_program(interpreter)} -m experimento"
 
 
@@ -50,7 +54,8 @@ def install_command(*requirements: str) -> str:
         return shell_join("pipx", "runpip", Path(sys.prefix).name, "install", *requirements)
     if find_spec("pip") is None:  # uv creates environments without pip
         return shell_join("uv", "pip", "install", "--python", sys.executable, *requirements)
-    return shell_join(sys.executable, "-m", "pip", "install", *requirements)
+    python = _shorten_program(sys.executable) if sys.platform == "win32" else shell_join(sys.executable)
+    return f"{python} {shell_join('-m', 'pip', 'install', *requirements)}"
 
 
 def accounting_install_command() -> str:
@@ -60,7 +65,21 @@ def accounting_install_command() -> str:
 
 def shell_join(*words: str) -> str:
     """Quote a command for this platform's shell."""
-    return subprocess.list2cmdline(words) if os.name == "nt" else " ".join(map(shlex.quote, words))
+    return " ".join(map(_quote_for_windows if sys.platform == "win32" else shlex.quote, words))
+
+
+def quote_word(word: str) -> str:
+    """Quote a word for this platform's shell even if it needs no quotes, as an example of how to write others."""
+    quote = '"' if sys.platform == "win32" else "'"
+    return quoted if (quoted := shell_join(word)) != word else f"{quote}{word}{quote}"
+
+
+def _quote_for_windows(word: str) -> str:
+    """Quote a word for both cmd and PowerShell. Bare, `service>=99%` would write a file named `99%`."""
+    if _PLAIN_ON_WINDOWS.fullmatch(word):
+        return word
+    quoted_with_space = subprocess.list2cmdline([f" {word}"])  # it adds quotes only for a space
+    return '"' + quoted_with_space[2:]
 
 
 def _shorten_program(program: str) -> str:
@@ -70,6 +89,8 @@ def _shorten_program(program: str) -> str:
         on_path = shutil.which(name)
         if on_path and Path(on_path).parent == path.parent and Path(on_path).stem == path.stem:
             return name
+    if sys.platform == "win32" and Path.cwd() in path.parent.parents:  # PowerShell runs no path that is in quotes
+        return shell_join(str(path.relative_to(Path.cwd())))
     return shell_join(program)
 
 

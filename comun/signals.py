@@ -19,6 +19,8 @@ def bind_server_worker_to_parent() -> None:
     Until it starts serving, the worker has its parent's handler, which discards the signal, so the parent would wait
     for its whole kill timeout. Once it serves, granian installs its graceful shutdown handler.
     """
+    if sys.platform == "win32":  # there, the supervisor's job object ends the worker
+        return
     if parent := multiprocessing.parent_process():
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if arrange := make_parent_death_hook(parent.pid or 0, signal.SIGTERM):

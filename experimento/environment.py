@@ -27,6 +27,12 @@ PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 OLDEST = (3, 11)
 NEWEST = (3, 14)
 NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
+_ASCII_SIGNS = str.maketrans(
+    {"✓": "+", "✕": "x", "≈": "~", "≥": ">=", "≤": "<=", "≠": "!=", "∞": "inf", "→": "->", "×": "x", "·": "-"}
+    | dict.fromkeys("—–─", "-")
+    | dict.fromkeys("«»“”", '"')
+    | {"│": "|"}
+)
 
 
 def enter(make: bool = False) -> None:
@@ -52,6 +58,7 @@ def enter(make: bool = False) -> None:
     spec = sys.modules["__main__"].__spec__  # set when run as `python -m package`
     command = [str(PYTHON), *(["-m", spec.parent] if spec else sys.argv[:1]), *sys.argv[1:]]
     if os.name == "nt":  # on Windows, exec returns to the shell before the program has finished
+        signal.signal(signal.SIGINT, lambda _number, _frame: None)  # the program gets Ctrl-C too, and may take a while
         sys.exit(subprocess.run(command, check=False).returncode)
     os.execv(PYTHON, command)  # noqa: S606 no shell is wanted
 
@@ -73,7 +80,7 @@ def _open_streams() -> None:
 
 def _closest_ascii(exc: Any) -> tuple[str, int]:
     """Codec error handler: substitute the closest ASCII characters (a space for a narrow space) or question marks."""
-    decomposed = unicodedata.normalize("NFKD", exc.object[exc.start : exc.end])
+    decomposed = unicodedata.normalize("NFKD", exc.object[exc.start : exc.end].translate(_ASCII_SIGNS))
     return decomposed.encode("ascii", "replace").decode(), exc.end
 
 

@@ -47,7 +47,7 @@ class AppendedFile:
         actual = None
         with suppress(FileNotFoundError):
             stat = self.path.lstat()
-            actual = stat.st_dev, stat.st_ino, stat.st_size
+            actual = *files.get_identity(stat), stat.st_size
         if (
             committed is None
             or not self._is_examined
@@ -159,7 +159,7 @@ class AppendedFile:
             shutil.copymode(self.path, temporary)
             if before is None or before[1] != size or self._read_signature() != before:
                 raise self._make_interference_error()
-            temporary.replace(self.path)
+            files.rename_over(temporary, self.path)
         finally:
             temporary.unlink(missing_ok=True)
 

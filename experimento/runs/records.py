@@ -1,6 +1,7 @@
 """Request records (`records*.jsonl`, one line per intended request), and file access for run folders."""
 
 import json
+import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager
 from datetime import datetime
@@ -183,7 +184,7 @@ def _explain_error(exc: Exception) -> str:
 def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> Path:
     """Create `<out>/<YYYYmmdd-HHMMSS>-<name>` and, if `is_run`, point `<out>/latest` at it.
 
-    A second run in the same second gets the suffix `-2`. Without symlink support, `latest` is a file with the folder's
+    A second run in the same second gets the suffix `-2`. On Windows or without symlinks, `latest` is a file with its
     name. Raises ConfigurationError if the name is invalid or the folder cannot be created.
     """
     if (valid_name := run_names.normalize(name)) is None:
@@ -209,12 +210,18 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
 
 
 def _update_latest_link(run: Path) -> None:
+    latest = run.with_name("latest")
+    if sys.platform == "win32":  # it renames nothing over a link to a folder, so there `latest` is always a file
+        if latest.is_symlink():
+            latest.unlink(missing_ok=True)
+        files.replace(latest, run.name + "\n")
+        return
     temporary = run.with_name(f".latest-{run.name}")  # renamed atomically: another run may be doing the same
     try:
         temporary.symlink_to(run.name, target_is_directory=True)
     except OSError:
         files.replace(temporary, run.name + "\n")
-    temporary.replace(run.with_name("latest"))
+    temporary.replace(latest)
 
 
 def find_folder(path: Path) -> Path:

@@ -12,6 +12,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.figures import percent
 from comun.i18n.language import _
 from comun.inputs import quantities
+from comun.installation import quote_word
 from experimento.runs.latency import END_TO_END, GET, HOPS
 
 DEFAULT = ("service>=99%", "lost==0")
@@ -91,7 +92,9 @@ def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool =
         return _parse_exactly(text, hops, strict=strict)
     except ConfigurationError as exc:
         if suggestion := _suggest_requirement(text, hops):
-            message = _("{error}. Escriba, por ejemplo: '{requirement}'", error=str(exc), requirement=suggestion)
+            message = _(
+                "{error}. Escriba, por ejemplo: {requirement}", error=str(exc), requirement=quote_word(suggestion)
+            )
             raise ConfigurationError(message) from None
         raise
 

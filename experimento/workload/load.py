@@ -1,8 +1,10 @@
 """The load generator and its two models: closed (a fixed number of users) and open (scheduled arrivals)."""
 
 import asyncio
+import ctypes
 import random
 import re
+import sys
 import threading
 import time
 from collections import Counter, deque
@@ -205,17 +207,30 @@ class GeneratorStats:
 
 
 class MonotonicClock:
-    """Epoch microseconds derived from the monotonic clock, so that a wall-clock step does not shift the schedule."""
+    """Epoch microseconds derived from a monotonic clock, so that a wall-clock step does not shift the schedule.
+
+    It is `perf_counter`, because `monotonic` on Windows ticks only every 15.6 ms before Python 3.13.
+    """
 
     def __init__(self) -> None:
-        self._epoch_offset = Clock().now() - time.monotonic_ns() // 1000
+        self._epoch_offset = Clock().now() - time.perf_counter_ns() // 1000
 
     def now(self) -> int:
-        return self._epoch_offset + time.monotonic_ns() // 1000
+        return self._epoch_offset + time.perf_counter_ns() // 1000
 
     def is_off(self) -> bool:
         """Return whether the wall clock has been stepped since this object was created."""
         return abs(time.time_ns() // 1000 - self.now()) > _CLOCK_STEP
+
+
+def _make_punctual_loop() -> asyncio.AbstractEventLoop:
+    """Return a new event loop. Windows would fire its timers up to 15.6 ms early or late, which counts as latency."""
+    loop = asyncio.new_event_loop()
+    if sys.platform == "win32" and hasattr(ctypes, "windll"):
+        ctypes.windll.winmm.timeBeginPeriod(1)  # milliseconds, until this process ends
+        loop.time = time.perf_counter
+        loop._clock_resolution = time.get_clock_info("perf_counter").resolution  # see decision 0001
+    return loop
 
 
 class LoadGenerator:
@@ -301,7 +316,8 @@ class LoadGenerator:
 
     def _run_loop(self) -> None:
         try:
-            asyncio.run(self._generate())
+            with asyncio.Runner(loop_factory=_make_punctual_loop) as runner:
+                runner.run(self._generate())
         except BaseException as exc:  # noqa: BLE001 re-raised by run()
             self._error = exc
 

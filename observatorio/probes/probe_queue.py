@@ -107,11 +107,11 @@ class ProbeQueue:
     async def _probe_with_retry(self, loop: ProbeLoop, check_id: str) -> tuple[Failure | None, float]:
         """Probe the target, once more if a delay of this process may explain a late answer. Also return the seconds."""
         for _attempt in range(2):
-            started = time.monotonic()
+            started = time.perf_counter()
             failure, lag = await self._probe_once(loop, check_id)
             if not lag:
                 break
-        seconds = time.monotonic() - started - self._probe.untimed
+        seconds = max(0.0, time.perf_counter() - started - self._probe.untimed)
         if lag >= STALL:
             failure = Failure(Cause(Code.CLIENT, f"event loop lag {lag:.1f} s"))
         elif failure and self._target.secrets:
@@ -122,7 +122,7 @@ class ProbeQueue:
         """Return the result of one probe, and the seconds of event loop lag if they may explain its failure."""
         timeout = self._target.timeout
         conditions = self._target.conditions
-        started = time.monotonic()
+        started = time.perf_counter()
         earlier_lag = loop.lag()
         try:
             async with asyncio.timeout(timeout + self._probe.grace):
@@ -134,7 +134,7 @@ class ProbeQueue:
             return Failure(classify_timeout(exc, self._probe.host, timeout)), lag if is_stalled else 0.0
         except Exception as exc:  # noqa: BLE001 every check gets an answer
             return Failure(Cause(Code.CLIENT, type(exc).__name__), exc), 0.0
-        elapsed = time.monotonic() - started
+        elapsed = time.perf_counter() - started
         lag = loop.lag() - earlier_lag
         self._timed_out = elapsed >= timeout
         latency = elapsed - self._probe.untimed

@@ -165,11 +165,11 @@ class _QueueCheck:
         is_held = view.is_probe_held or any(task.id in worker.reserved for worker in survey.workers)
         if is_held or (not was_answered and time.time() - self._sent < self._queue.max_wait):
             return None
-        started = time.monotonic()
+        started = time.perf_counter()
         self._sent = time.time()
         self._is_sent_now = True
         if task.run(connection, started + _REPLY_WAIT):
-            return self._conclude(view, is_up=True)._replace(seconds=time.monotonic() - started)
+            return self._conclude(view, is_up=True)._replace(seconds=time.perf_counter() - started)
         return None
 
     def _classify(self, view: QueueView, before: Survey, after: Survey, *, is_idle: bool) -> tuple[Verdict, float]:

@@ -135,7 +135,7 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
         page.skip("reported", "end_to_end", "receptor-down")
         page.replacements |= {
             "--rate 100/s": "--rate 100/s --duration 12s",
-            "'reported>=99%'": "'reported>=98%' --pause 0",
+            '"reported>=99%"': '"reported>=98%" --pause 0',
         }
     page.start("up --reload", ready).keep()
 

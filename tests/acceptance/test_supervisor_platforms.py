@@ -32,6 +32,10 @@ multiprocessing.set_start_method("spawn")
 WINDOWS = """
 import asyncio, ctypes, functools, multiprocessing, os, runpy, shutil, signal, socket, subprocess, sys, uuid
 import aiohttp, babel.dates, click, numpy, psutil, pydantic, redis, requests, rich.console, scipy.special
+import fcntl, types
+def lock_file(descriptor, _mode, _size, flock=fcntl.flock, flags=fcntl.LOCK_EX | fcntl.LOCK_NB):
+    flock(descriptor, flags)
+sys.modules["msvcrt"] = types.SimpleNamespace(locking=lock_file, LK_NBLCK=2)
 sys.platform = "win32"
 shutil._win_path_needs_curdir = lambda *_: False  # from Python 3.12 on, `which` would call Windows
 socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it over TCP
@@ -77,8 +81,8 @@ def on_windows(*words: str, **variables: str) -> subprocess.CompletedProcess[str
 @pytest.mark.parametrize(
     ("words", "message"),
     [
-        ("up", "dentro de WSL"),
-        ("broker", "dentro de WSL"),
+        ("up --reload", "--reload solo funciona en WSL"),
+        ("broker", "WSL"),
         ("status", "No hay ninguna suite en marcha"),
         ("restart api", "No hay ninguna suite en marcha"),
         ("receptor", "No hay ninguna suite en marcha"),
@@ -90,6 +94,14 @@ def test_on_windows_the_commands_end_with_one_sentence(tmp_path: Path, words: st
     ended = on_windows(*words.split(), VAR_DIR=str(tmp_path), LOGS_DIR=str(tmp_path), BROKER_URL=nobody)
     assert (ended.returncode, ended.stderr.count("\n")) == (Exit.UNAVAILABLE, 1), ended.stderr
     assert message in ended.stderr
+
+
+def test_on_windows_up_says_how_to_get_a_redis_and_starts_nothing(tmp_path: Path) -> None:
+    nobody = f"redis://127.0.0.1:{free_port()}/0"
+    ended = on_windows("up", VAR_DIR=str(tmp_path / "var"), LOGS_DIR=str(tmp_path), BROKER_URL=nobody)
+    assert ended.returncode == Exit.UNAVAILABLE
+    assert all(part in ended.stderr for part in ("docker run", "wsl", "--appendonly yes")), ended.stderr
+    assert list(tmp_path.iterdir()) == []
 
 
 def test_on_windows_load_status_and_verify_work_through_a_tcp_broker(

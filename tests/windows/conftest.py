@@ -31,6 +31,8 @@ def clean_checkout():
     """End what a failed test has left running, and remove what it wrote."""
     before = set(CHECKOUT.iterdir())
     yield
+    for log in CHECKOUT.glob("var/logs/*.log"):  # pytest shows this only after a failure
+        print(log.name, *log.read_text(encoding="utf-8").splitlines()[-25:], sep="\n  ")  # noqa: T201
     for process in list_pythons():
         process.kill()
     for path in set(CHECKOUT.iterdir()) - before:

@@ -17,7 +17,7 @@ TEST = "python test_monitor.py --threads 20 --requests 20 --timeout 60s"
 
 
 def start_suite():
-    console = Console(UP)
+    console = Console(UP.replace("python", "python.exe").split())
     console.wait_for("Todo listo")
     return console
 
@@ -39,6 +39,11 @@ def test_without_redis_up_says_how_to_get_one():
     assert "docker run" in run(UP, Exit.UNAVAILABLE)
 
 
+def test_hints_name_the_venv_that_is_not_activated():
+    output = run(r"venv\Scripts\python -m experimento status", Exit.UNAVAILABLE, WINEPATH=r"C:\python")
+    assert r"venv\Scripts\python.exe -m experimento up" in output
+
+
 @pytest.mark.usefixtures("redis_server")
 def test_up_runs_the_experiment_restarts_a_worker_and_stops_on_ctrl_c():
     console = start_suite()
@@ -57,6 +62,9 @@ def test_up_runs_the_experiment_restarts_a_worker_and_stops_on_ctrl_c():
     assert "Veredicto: Cumple" in output
     assert "editado" not in output
     run("python -m experimento verify")
+    records = (CHECKOUT / "runs" / (CHECKOUT / "runs/latest").read_text().strip() / "records.jsonl").read_text()
+    delays = [record["sent"] - record["intended"] for record in map(json.loads, records.splitlines())]
+    assert min(delays) > -1_000  # microseconds; a coarse timer would fire up to 15.6 ms early
 
     console.press_ctrl_c()
     console.wait_for("La suite se ha detenido")
@@ -88,7 +96,7 @@ def test_the_six_terminals_run_the_experiment():
     for console in consoles:
         console.wait_for(r"ready\.|Running on")
     run(f"chcp 850 >nul\n{TEST} > out.txt")
-    assert b"Veredicto: Cumple" in (CHECKOUT / "out.txt").read_bytes()
+    assert b"+ service>=99%: cumple" in (CHECKOUT / "out.txt").read_bytes()
     assert (count_lines("call_center_status.txt"), count_lines("logs.txt")) == (400, 5 * 400)
     for console in consoles:
         console.press_ctrl_c()

@@ -36,7 +36,10 @@ SYSTEM = CACHE / "debian"  # Debian 12's Wine 8 cannot load pydantic_core
 DRIVE = SYSTEM / "prefix/drive_c"
 CHECKOUT = DRIVE / "users/José Muñoz/suite"
 PYTHON_VERSION = "3.12"
-TIMEOUT = 300  # seconds; processes start slowly under Wine, so no test judges a time
+TIMEOUT = int(
+    os.environ.get("WINE_TIMEOUT", "300")
+)  # seconds; processes start slowly under Wine, so no test judges a time
+_PYTHONS = ("python.exe", "celery.exe", "flask.exe")
 INSIDE = "INSIDE_WINE_NAMESPACES"
 ENVIRONMENT = {
     "PATH": "/usr/sbin:/usr/bin",
@@ -73,15 +76,15 @@ os.symlink = refuse_link
 class Console:
     """A console window in which `cmd` runs some lines, in the checkout and with its `venv` activated."""
 
-    def __init__(self, lines: str, **variables: str) -> None:
-        script = SYSTEM / "tmp" / f"{time.time_ns()}.bat"
-        script.write_text(f"@echo off\n{lines.replace('%', '%%')}\nexit %ERRORLEVEL%\n", newline="\r\n")  # as if typed
+    def __init__(self, lines: str | list[str], **variables: str) -> None:
+        """A list is one program's words, without `cmd`. Ctrl-C needs that: Wine's `cmd` would close the window."""
+        words = lines if isinstance(lines, list) else ["cmd", "/c", _write_script(lines)]
         self._screen, device = pty.openpty()
         termios.tcsetwinsize(device, (50, 200))
         folder = f"/{CHECKOUT.relative_to(SYSTEM)}"
-        command = ["setsid", "-c", "unshare", f"--root={SYSTEM}", f"--wd={folder}", "wine", "cmd", "/c"]
+        command = ["setsid", "-c", "unshare", f"--root={SYSTEM}", f"--wd={folder}", "wine", *words]
         streams = dict.fromkeys(("stdin", "stdout", "stderr"), device)
-        self.process = subprocess.Popen([*command, rf"Z:\tmp\{script.name}"], env=ENVIRONMENT | variables, **streams)
+        self.process = subprocess.Popen(command, env=ENVIRONMENT | variables, **streams)
         os.close(device)
         self._written = b""
         self._reader = threading.Thread(target=self._read, daemon=True)
@@ -122,6 +125,13 @@ class Console:
                 self._written += chunk
 
 
+def _write_script(lines: str) -> str:
+    """Write a batch file in which `%` means what it means when typed, and return its Windows path."""
+    script = SYSTEM / "tmp" / f"{time.time_ns()}.bat"
+    script.write_text(f"@echo off\n{lines.replace('%', '%%')}\nexit %ERRORLEVEL%\n", newline="\r\n")
+    return rf"Z:\tmp\{script.name}"
+
+
 def run(lines: str, *codes: int, **variables: str) -> str:
     """Run lines in a new console, check the exit code (by default 0), and return the output."""
     console = Console(lines, **variables)
@@ -139,7 +149,7 @@ def start_in_system(*command: str) -> subprocess.Popen[bytes]:
 def list_pythons() -> list[psutil.Process]:
     """Return the Windows Python processes. The PID namespace has only those of this run."""
     processes = psutil.process_iter(["name", "status"])
-    return [item for item in processes if item.info["name"] == "python.exe" and item.info["status"] != "zombie"]
+    return [item for item in processes if item.info["name"] in _PYTHONS and item.info["status"] != "zombie"]
 
 
 def is_listening(port: int) -> bool:
@@ -219,6 +229,7 @@ def _install_venv() -> None:
 
 def _prepare_namespaces() -> None:
     _mount("-t", "proc", "proc", SYSTEM / "proc")
+    _mount("-t", "sysfs", "-o", "ro", "sysfs", SYSTEM / "sys")  # Wine counts the CPUs there
     _mount("--rbind", "/dev", SYSTEM / "dev")
     _mount("-t", "tmpfs", "tmpfs", SYSTEM / "tmp")  # has the socket of this run's own Wine server
     _mount("-t", "tmpfs", "tmpfs", CHECKOUT)

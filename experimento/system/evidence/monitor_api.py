@@ -1,6 +1,7 @@
 """A client of the monitor's HTTP API, on this machine or another."""
 
 import socket
+import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -10,7 +11,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from comun.config.settings import Settings
-from comun.consumers import QueueConsumers, describe_problems
+from comun.consumers import QueueConsumers, advise_resuming, describe_problems
 from comun.errors import ConfigurationError
 from comun.http.client import HttpError, Response, fetch, fetch_all
 from comun.http.conditions import parse_json
@@ -120,6 +121,8 @@ class MonitorApi:
         except ConnectionRefusedError:
             return describe_stopped_api(self.url)
         except TimeoutError:
+            if sys.platform == "win32":
+                return _("La API del monitor no responde. {advice}", advice=advise_resuming())
             return _("La API del monitor no responde. Si la suspendió con Ctrl-Z, reanúdela en su terminal con: fg")
         except (OSError, HttpError, ConfigurationError):
             return ""

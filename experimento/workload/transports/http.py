@@ -93,7 +93,7 @@ class HttpTransport:
         """
         self._connection.reached = False
         session = self._session
-        started = time.monotonic()
+        started = time.perf_counter()
         self.delay = 0.0
         credentials = session.credentials or await session.renew(None)
         response = await self._send(credentials, request_id, values)
@@ -102,7 +102,7 @@ class HttpTransport:
         if may_repeat and session.steps and (renewed := await session.renew(credentials)) is not credentials:
             # The service did not process the request, as it may have if only the redirect's target was denied.
             credentials = renewed
-            self.delay = time.monotonic() - started
+            self.delay = time.perf_counter() - started
             response = await self._send(credentials, request_id, values)
             self.is_signed_out = self._is_denied(response)
         credentials.has_worked |= not self.is_signed_out
