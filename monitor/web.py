@@ -39,6 +39,7 @@ def create_app(
 
     # `make_check_view` passes the view two arguments: the URL's parameters, and the function that enqueues a check.
     # The view is `async` because one thread serves many clients, so a call such as `time.sleep` would hold up all.
+    # It may await only `enqueue_check` and `options`, because under `flask run` there is no event loop.
     @app.get("/status")
     @make_check_view(intake)  # put your own decorators above this line
     async def request_check(query: Query, enqueue_check: Accept) -> ResponseReturnValue:

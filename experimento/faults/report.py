@@ -19,6 +19,7 @@ from experimento.judgement.masking import NOTHING, adds_too_many
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.unmeasured import get_measured_count
+from experimento.judgement.value_counts import has_new_main_value
 from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
@@ -219,7 +220,8 @@ def _is_unconfirmed(fault_run: FaultRun) -> bool:
     if not fault_run.fault.is_unchecked or not _was_injected(fault_run) or "service" not in summary:
         return False
     was_detected = bool((detection := summary.get("detection")) and detection["failures"]["seen"])
-    return not was_detected and summary["service"]["good"] == summary["service"]["total"]
+    was_all_served = summary["service"]["good"] == summary["service"]["total"]
+    return was_all_served and not was_detected and not has_new_main_value(summary.get("count_by"))
 
 
 def _explain_requirement(item: RequirementResult, summary: Summary) -> str:

@@ -356,7 +356,7 @@ def _format_observed(item: RequirementResult) -> str:
     kind = MetricKind(item["kind"])
     if observed is None:
         falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None
-        return _("sin respuesta válida") if falls_on_unanswered else "—"
+        return _("∞, porque ese percentil cae en una petición sin respuesta válida") if falls_on_unanswered else "—"
     if kind is MetricKind.TIME:
         return format_latency(observed)
     if kind is MetricKind.COUNT and item["verdict"] == Verdict.INCONCLUSIVE:  # the evidence shows only a part

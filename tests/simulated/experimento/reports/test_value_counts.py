@@ -14,7 +14,7 @@ from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
 from experimento.faults.runner import FaultRun
 from experimento.judgement.summary import summarize
-from experimento.judgement.value_counts import MOST_LISTED, count_values
+from experimento.judgement.value_counts import MOST_LISTED, count_values, has_new_main_value
 from experimento.reports.formats import render
 from experimento.reports.judge_folder import judge_folder, store_fault_times
 from experimento.runs.events import Event, EventKind
@@ -168,3 +168,12 @@ def test_no_value_becomes_markup_or_a_formula():
     assert '\n"(sin respuesta)" ' in text
     assert '\n"" ' in text
     assert ["value", "'=1+1", "count", "1"] in csv.reader(render(summary, "csv").splitlines())
+
+
+@pytest.mark.parametrize(
+    ("during", "has_moved"),
+    [("bbbbb", True), ("aabbb", True), ("aaaab", False), ("aaaaa", False)],  # one stray value is no failover
+)
+def test_answers_that_move_to_a_new_value_show_that_the_fault_acted(during, has_moved):
+    run = add_fault(make_run(f"aaaaa{during}aaaaa"), 5, 10)
+    assert has_new_main_value(count_values(run)) is has_moved

@@ -177,6 +177,12 @@ def test_the_table_has_the_verdict_of_the_judge(run: Run, expected: Exit, tmp_pa
     assert ("✕" in signs, signs == {"✓"}) == (expected in (Exit.NOT_MET, Exit.BROKEN), expected is Exit.MET)
 
 
+def test_a_run_that_requires_no_failure_is_not_also_held_to_99_per_cent() -> None:
+    run = ending(HEALTHY, range(280, 330), None, "unanswered")
+    assert "service" in played(run).shortfalls
+    assert "service" not in played(replace(run, plan={**run.plan, "requirements": ["failed==0"]})).shortfalls
+
+
 def test_zero_losses_are_not_reported_while_requests_are_unknown() -> None:
     assert played(ending(HEALTHY, range(3), None, "cut")).result.lost is None
 
