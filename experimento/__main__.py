@@ -21,7 +21,7 @@ environment.enter(make=True)
 
 import click
 
-from comun.config.settings import get_user_environment, isolate_environment
+from comun.config.settings import get_user_environment, isolate_environment, withhold_notify_socket
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, OPTION, _
@@ -167,6 +167,7 @@ def run(command: Callable[..., Any] = main) -> int:
     if "CELERY_ACCOUNTING_PAUSES" in get_user_environment():
         _disable_own_recorder()
     isolate_environment()
+    withhold_notify_socket()
     install_record_factory()
     try:
         code = command(standalone_mode=False)

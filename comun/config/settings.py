@@ -24,6 +24,7 @@ LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
 RELOADED = ("RECEPTOR_", "CHECK_DEADLINE", "MONITOR_RESEND_", "MONITOR_MAX_IN_FLIGHT", "MONITOR_ACCEPT_TIMEOUT")
 T = TypeVar("T")
 _removed_variables: dict[str, str] = {}  # variables that `isolate_environment` removed from the environment
+_withheld_variables: dict[str, str] = {}  # variables for this process alone, which not even the user's programs get
 
 
 def is_loopback(host: str) -> bool:
@@ -257,6 +258,17 @@ def isolate_environment(environ: MutableMapping[str, str] = os.environ) -> None:
     direct = [name for name in (environ.get("no_proxy") or environ.get("NO_PROXY", "")).split(",") if name]
     direct += [name for name in LOOPBACK if name not in direct]
     environ["no_proxy"] = environ["NO_PROXY"] = ",".join(direct)
+
+
+def withhold_notify_socket() -> None:
+    """Remove NOTIFY_SOCKET from the environment, so that no child process reports to systemd in this one's name."""
+    if "NOTIFY_SOCKET" in os.environ:
+        _withheld_variables["NOTIFY_SOCKET"] = os.environ.pop("NOTIFY_SOCKET")
+
+
+def get_notify_socket() -> str:
+    """Return the address that `withhold_notify_socket` removed, or ""."""
+    return _withheld_variables.get("NOTIFY_SOCKET", "")
 
 
 def get_user_environment() -> dict[str, str]:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from comun.config.settings import Settings
+from comun.config.settings import Settings, get_notify_socket
 from comun.i18n import language
 from comun.i18n.figures import decimal
 from comun.i18n.language import _
@@ -22,9 +22,11 @@ from experimento.supervision.alert_trial import AlertTrials
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
+from experimento.supervision.readiness import ReadinessNotifier
 from experimento.supervision.running import Running, build_monitor_url
 from experimento.supervision.supervisor import Companion, Supervisor, Watcher
 from experimento.supervision.targets_keeper import TargetsKeeper
+from experimento.supervision.windows import IS_WINDOWS
 
 LOG_DIRECTORY = "logs"  # in VAR_DIR; holds one log file per process
 
@@ -84,6 +86,8 @@ def supervise(
     if warning := last_run.describe_unwatched(previous, settings.targets, set(record_run().targets)):
         console.say(warning)
     trials = AlertTrials(settings) if any(spec.name == Role.MONITOR.id for spec in specs) else None
+    notify_socket = get_notify_socket()
+    notifier = ReadinessNotifier(notify_socket) if notify_socket and not IS_WINDOWS else None
     supervisor = Supervisor(
         specs,
         console=console,
@@ -102,7 +106,7 @@ def supervise(
         welcome=welcome,
         watcher=watcher,
         draining=draining,
-        companions=[companion for companion in (keeper, watchdog, trials) if companion],
+        companions=[companion for companion in (keeper, watchdog, trials, notifier) if companion],  # notify last
     )
     try:
         exit_code = asyncio.run(supervisor.run())

@@ -18,6 +18,7 @@ import requests
 from experimento.exits import Exit
 from tests.acceptance.conftest import Suite
 from tests.support.screen import Screen
+from tests.support.systemd import listening_as_systemd
 from tests.support.waiting import wait_until
 
 WORKERS = ("logs", "monitor", "platform", "callcenter")
@@ -154,8 +155,15 @@ def test_with_log_format_json_every_line_is_an_object_and_the_two_files_are_what
     assert suite.lines("logs.txt") == 15
 
 
-def test_a_broker_that_nobody_serves_is_named_without_its_password(launch_suite: Callable[..., Suite]) -> None:
-    suite = launch_suite(BROKER_URL="redis://:secreto@127.0.0.1:1/0")
+def test_a_broker_that_nobody_serves_is_named_without_its_password_and_does_not_hold_up_systemd(
+    launch_suite: Callable[..., Suite],
+) -> None:
+    with listening_as_systemd() as systemd:
+        suite = launch_suite(BROKER_URL="redis://:secreto@127.0.0.1:1/0", NOTIFY_SOCKET=systemd.address)
+        wait_until(systemd.read_messages, timeout=30)
+    status = suite.run("status")
+    assert status.returncode == Exit.MET, status.stderr
+    assert "el broker no responde" in status.stdout
     said = "redis://***@127.0.0.1:1/0: el broker no responde: nadie escucha en esa dirección."
     wait_until(lambda: said in suite.output(), timeout=30)
     assert "secreto" not in suite.output()

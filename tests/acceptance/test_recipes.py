@@ -8,11 +8,14 @@ import subprocess
 import sys
 from contextlib import contextmanager
 
+import psutil
 import pytest
 import requests
 
 from comun.installation import ROOT
 from experimento.exits import Exit
+from experimento.supervision.running import read_supervised
+from tests.support.systemd import listening_as_systemd
 from tests.support.waiting import free_port, wait_until
 from tests.support.watched import serving_world
 
@@ -70,6 +73,12 @@ class Host:
 def host(tmp_path):
     with serving_world() as world:
         yield Host(tmp_path, world)
+
+
+@pytest.fixture
+def systemd():
+    with listening_as_systemd() as notify_socket:
+        yield notify_socket
 
 
 @pytest.mark.parametrize(("page", "word"), [("targets.md", "available"), ("es/targets.md", "disponible")])
@@ -134,13 +143,18 @@ def test_a_cron_job_reports_its_exit_status_after_any_parameter(host):
 @pytest.mark.parametrize(
     ("variable", "cause"), [("TOK=", "TOK"), ("LOGS_KEPT=ten", "LOGS_KEPT=ten"), ("MONITOR_PORT={}", "--targets /")]
 )
-def test_a_service_that_cannot_start_alerts_once_and_then_recovers(host, variable, cause):
+def test_a_service_that_cannot_start_alerts_once_and_then_recovers(host, systemd, tmp_path, variable, cause):
+    service_variables = (f"TOK={TOKEN}", f"NOTIFY_SOCKET={systemd.address}")
     host.file.write_text('[[target]]\nname = "job"\nheartbeat = "1h"\ntoken = "${TOK}"\n')
     with socket.create_server(("127.0.0.1", 0)) as taken:
-        command = host.build_service_command(f"TOK={TOKEN}", variable.format(taken.getsockname()[1]))
+        command = host.build_service_command(*service_variables, variable.format(taken.getsockname()[1]))
         for _retry in range(2):
             assert host.run(command).returncode in (Exit.USAGE, Exit.UNAVAILABLE)
-    with host.running_service(f"TOK={TOKEN}"):
+    assert systemd.read_messages() == []
+    with host.running_service(*service_variables):
+        assert systemd.read_messages() == [b"READY=1"]
+        children = psutil.Process(read_supervised(tmp_path / "var").pid).children()
+        assert {child.environ().get("NOTIFY_SOCKET") for child in children} == {None}
         wait_until(lambda: len(host.world.alerts) > 1, PATIENCE)
         assert host.run(command).returncode  # no alert: the first suite is still monitoring
     stopped, resumed = host.world.alerts
