@@ -1,6 +1,6 @@
 # The suite with a container per role: run `docker compose up` and open http://127.0.0.1:5000/.
 # `PORT=8080 docker compose up` publishes it on another port.
-# `docker compose run --rm load` runs a load test and accounts for every request; its report is on the panel.
+# Then `docker compose run --rm load` runs a load test and accounts for every request; its report is on the panel.
 # `docker compose --profile metrics up` adds Prometheus, and Grafana at http://127.0.0.1:3000/.
 # `export MESSAGES_URL=amqp://suite:suite@rabbitmq:5672//` and `docker compose --profile rabbitmq up` switch the broker to RabbitMQ.
 # Settings and alert channels go in suite.env, and deploy/compose.targets.yaml adds named targets (docs/operations.md).
@@ -17,7 +17,7 @@ x-part: &part
   depends_on:
     broker: {condition: service_healthy}
   read_only: true
-  tmpfs: [/tmp, "/data:uid=10001,gid=10001,mode=700"]
+  tmpfs: [/tmp, "/data:mode=1777"] # podman 4.3 rejects uid=; the suite makes its own private folder inside
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   stop_grace_period: 30s
@@ -41,10 +41,17 @@ services:
       MONITOR_HOSTS: api # the host name that Prometheus uses
     ports: ["127.0.0.1:${PORT:-5000}:5000"]
     volumes: ["runs:/runs"]
+    healthcheck: # the image's own check, `status`, passes before the API listens
+      test: >- # a shell command, because podman 4.3 splits the items of a list at their spaces
+        no_proxy=127.0.0.1 venv/bin/python -c
+        'from urllib.request import urlopen; urlopen("http://127.0.0.1:5000/health/ready")'
+      interval: 5s
+      start_period: 60s
 
   monitor:
     <<: *part
     command: [up, monitor]
+    volumes: ["logs:/logs:ro"] # for `verify` and `trail`, which the manual's alias runs here
 
   platform:
     <<: *part
@@ -64,6 +71,8 @@ services:
     profiles: [load]
     command: [load, --threads, "100", --requests, "10"]
     network_mode: service:api
+    depends_on: # not the workers: `run` would scale each back to one container
+      api: {condition: service_healthy}
     volumes: ["logs:/logs", "runs:/runs"]
     restart: "no"
 

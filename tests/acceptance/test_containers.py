@@ -56,6 +56,29 @@ def test_compose_builds_the_image_once_and_never_pulls_it():
     assert {part["pull_policy"] for part in parts} == {"never"}
 
 
+def test_compose_has_the_load_wait_for_the_api_and_leave_the_workers_scale_alone():
+    services = composed("--profile", "load")
+    dependencies = services["load"]["depends_on"]
+    assert dependencies.keys() == {"api"}
+    assert dependencies["api"]["condition"] == "service_healthy"
+    assert "/health/ready" in services["api"]["healthcheck"]["test"][-1]
+
+
+@pytest.mark.parametrize("page", ["operations.md", "es/operations.md"])
+def test_compose_shows_the_ledger_to_the_container_of_the_manuals_alias(page):
+    (name,) = re.findall(r"alias experimento='docker compose exec (\w+)", (ROOT / "docs" / page).read_text())
+    services = composed("-f", "compose.yaml", "-f", "deploy/compose.targets.yaml", TARGETS="targets.toml")
+    mounts = {volume["source"]: volume["target"] for volume in services[name]["volumes"]}
+    (ledger_volume,) = services["logs"]["volumes"]
+    assert mounts[ledger_volume["source"]] == ledger_volume["target"]
+
+
+def test_compose_gives_no_tmpfs_an_owner_because_podman_rejects_it():
+    mounts = [mount for service in composed("--profile", "*").values() for mount in service.get("tmpfs", ())]
+    assert mounts
+    assert not [mount for mount in mounts if re.search(r"[ug]id=", mount)]
+
+
 @pytest.mark.parametrize(("port", "published"), [("", "5000"), ("8080", "8080")])
 def test_compose_publishes_the_api_on_the_chosen_port(port, published):
     assert [(each["published"], each["target"]) for each in composed(PORT=port)["api"]["ports"]] == [(published, 5000)]
