@@ -2,7 +2,8 @@
 
 A string runs in the system's shell, and a list of words runs without one. A command has no input and inherits the
 user's environment, unless the caller says otherwise. It shares our process group, so it keeps the terminal and receives
-Ctrl-C. A `detached` one has its own session on POSIX, so the programs that it starts outlive ours.
+Ctrl-C. A `detached` one has its own session, or on Windows its own hidden console, so the programs that it starts
+outlive ours.
 """
 
 import asyncio
@@ -19,6 +20,9 @@ from typing import Any
 from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
 from comun.secrets import mask
+
+_NO_WINDOW = getattr(subprocess, "CREATE_NO_WINDOW", 0)  # Windows only
+_EXIT_TIMEOUT = 5.0  # seconds for killed processes to disappear
 
 
 def start_command(
@@ -67,12 +71,39 @@ def kill_session(leader: int) -> None:
 
     The leader's own group is not enough: in `sh -c "timeout 900 server; true"`, `timeout` starts another.
     """
-    import psutil  # noqa: PLC0415 see `_kill_tree`
+    import psutil  # noqa: PLC0415 see `kill_descendants`
 
     for pid in psutil.pids():
         with suppress(ProcessLookupError, PermissionError):
             if pid and os.getsid(pid) == leader:
                 os.killpg(os.getpgid(pid), signal.SIGKILL)
+
+
+def kill_descendants(pid: int, *, with_root: bool = True) -> None:
+    """Kill a process and its descendants. What an exited descendant has left running is no longer one of them."""
+    import psutil  # noqa: PLC0415 the monitor needs it only when an alert command hangs
+
+    try:
+        root = psutil.Process(pid)
+    except psutil.Error:
+        return
+    # Suspend each before its children are listed, so that none starts another or goes on to its next command.
+    tree = [root]
+    try:
+        for process in tree:
+            with suppress(psutil.Error):
+                if with_root or process is not root:
+                    process.suspend()
+            with suppress(psutil.Error):
+                tree += process.children()
+    finally:  # a second Ctrl-C must not leave them suspended
+        victims = tree if with_root else tree[1:]
+        for process in victims:
+            with suppress(psutil.Error):
+                process.kill()
+    if sys.platform == "win32":  # there, a process keeps its files and its PID for a moment
+        with suppress(psutil.Error):
+            psutil.wait_procs(victims, _EXIT_TIMEOUT)
 
 
 def mask_output(output: str) -> str:
@@ -82,7 +113,8 @@ def mask_output(output: str) -> str:
 
 def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:
     streams = dict.fromkeys(("stdin", "stdout", "stderr"), DEVNULL)
-    return {"cwd": folder, "env": get_user_environment(), "start_new_session": detached, **streams}
+    detachment = {"start_new_session": True, "creationflags": _NO_WINDOW} if detached else {}
+    return {"cwd": folder, "env": get_user_environment(), **detachment, **streams}
 
 
 def _kill_tree(pid: int) -> None:
@@ -92,10 +124,4 @@ def _kill_tree(pid: int) -> None:
             os.killpg(pid, signal.SIGKILL)
             kill_session(pid)
             return
-    import psutil  # noqa: PLC0415 the monitor needs it only when an alert command hangs
-
-    with suppress(psutil.Error):
-        root = psutil.Process(pid)
-        for process in (root, *root.children(recursive=True)):
-            with suppress(psutil.Error):
-                process.kill()
+    kill_descendants(pid)

@@ -12,7 +12,7 @@ from typing import Self
 from comun.errors import SuiteError
 
 _SIGNALS = (signal.SIGINT, signal.SIGTERM)
-_ENDING_SIGNALS = _SIGNALS if sys.platform == "win32" else (*_SIGNALS, signal.SIGHUP)
+_ENDING_SIGNALS = (*_SIGNALS, *(number for number in signal.Signals if number.name in ("SIGHUP", "SIGBREAK")))
 _RETRY_DELAY = 0.05  # seconds after which an interrupt that Python discarded is raised again
 
 
@@ -44,7 +44,7 @@ class Interrupt:
 
 @contextmanager
 def interrupt_on_signals() -> Iterator[None]:
-    """Treat SIGTERM and SIGHUP like Ctrl-C, so that an injected fault is undone before the program exits.
+    """Treat SIGTERM, SIGHUP and Ctrl-Break like Ctrl-C, so that an injected fault is undone before the program exits.
 
     The interrupt may land in a library that turns it into its own error, as pydantic does while it serializes. That
     error is raised as KeyboardInterrupt again. So is one that lands in a finalizer, where Python discards it.

@@ -185,7 +185,7 @@ def start(name: str) -> None:
             stdout=log,
             stderr=log,
             start_new_session=True,  # POSIX
-            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # Windows
+            creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),  # Windows: a hidden console of its own
         )
     while not is_running(name):
         if process.poll() is not None:

@@ -47,7 +47,7 @@ from experimento.reports import account as render
 from experimento.runs import trails
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.formatting import format_duration
-from experimento.supervision import running
+from experimento.supervision import running, windows
 from experimento.supervision.external_workers import read_consumers, read_errors, read_services
 from experimento.system import suite
 from experimento.system.containers import describe_unreadable_journals
@@ -101,8 +101,9 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
-        command = _("python -m experimento diagnose --experiment {path} --prove --severity high", path=name)
-        echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
+        if not windows.IS_WINDOWS:
+            command = _("python -m experimento diagnose --experiment {path} --prove --severity high", path=name)
+            echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
     elif not faults:
         echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
     else:
@@ -116,7 +117,8 @@ def check_experiment(file: Path, wait: float) -> Exit:
 def _list_declared_faults(system: System) -> list[str]:
     """Return the names of the `[[fault]]` tables. A file with a monitor and no faults gets one kill per process."""
     tables = system.tables
-    kills = [f"{process.name}-kill" for process in tables.process] if tables.monitor else []
+    offers_kills = tables.monitor and not windows.IS_WINDOWS
+    kills = [f"{process.name}-kill" for process in tables.process] if offers_kills else []
     return [fault.name for fault in tables.fault] or kills
 
 
@@ -272,6 +274,9 @@ def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
     from experimento.processes.find import describe_shared_container, find_instances, require_instance  # noqa: PLC0415 slow to import
     from experimento.processes.restart_plan import plan_restart  # noqa: PLC0415
 
+    if windows.IS_WINDOWS:
+        yield None, _("[[process]] {name}: en Windows, sus fallos solo funcionan dentro de WSL", name=process.name)
+        return
     if process.has_commands:
         instances = [require_instance(system, process.name)]
         nodes = ", ".join(worker.node for worker in instances[0].workers) or "—"

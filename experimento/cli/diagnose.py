@@ -31,9 +31,7 @@ from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, wri
 from experimento.diagnosis.unmatched import SeenEffects
 from experimento.discovery.repetition import warn_of_fixed_addresses
 from experimento.exits import Exit
-from experimento.faults.catalogue import FAULTS, NOTHING, SandboxKind
-from experimento.faults.runner import make_unsupported_error
-from experimento.faults.sandbox import find_missing_prerequisite
+from experimento.faults.support import refuse_on_windows
 from experimento.journal.loaded_files import runs_old_code
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo
@@ -140,6 +138,9 @@ def command(
                 _("--replay no ejecuta nada: no admite --prove, --errors, --overlaps, --task, --rate ni --duration.")
             )
         return run_replay(described, replay, before, out, severity=severity)
+    for option, is_given in (("--prove", prove), ("--errors", errors), ("--overlaps", overlaps)):
+        if is_given:
+            refuse_on_windows(f"diagnose {option}")
     if described is None or described.is_suite:
         raise click.UsageError(_("Hace falta --experiment con el archivo de su aplicación; «init» lo escribe."))
     if not prove:
@@ -164,8 +165,6 @@ def command(
         save_diagnosis(report, earlier, folder)
         print_diagnosis(report, earlier, folder)
         return choose_command_exit_code(report)
-    if why := find_missing_prerequisite(SandboxKind.PLAIN):
-        raise make_unsupported_error(FAULTS[NOTHING], why)
     causes = {risk.diagnosis for diagnosis in (report, earlier or report) for risk in diagnosis.risks}
     holds = (
         risk.fact.values.get("timeout", 0) for risk in report.risks if risk.fact.code == "held" and risk.is_tradeoff

@@ -33,7 +33,7 @@ from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
 from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.exits import Exit
-from experimento.faults import report
+from experimento.faults import report, support
 from experimento.faults import sandbox as sandboxes
 from experimento.faults.catalogue import Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
@@ -55,7 +55,7 @@ from experimento.output.terminal import (
 )
 from experimento.processes.restart_plan import list_restart_warnings
 from experimento.runs import records
-from experimento.supervision import fault_history, rollback, services
+from experimento.supervision import fault_history, rollback, services, windows
 from experimento.supervision.fault_events import lock_faults
 from experimento.supervision.running import is_alive, read_supervised, require_running_suite
 from experimento.system.reading import System
@@ -64,6 +64,7 @@ from experimento.workload.next_step import replace_options
 _LONG = 60  # a load longer than this many seconds has its duration announced
 _STOCK_PROGRAM = "experimento.faults.stock"
 _SERVICES_ALONE = N_("--services es para la suite temporal: no va con --here, --stock ni --experiment.")
+_ONLY_WSL = N_("solo en WSL")
 PLACES = {
     SandboxKind.PLAIN: N_("como la arranca «up»"),
     SandboxKind.LINKED: N_("un proxy entre la suite y su broker"),
@@ -90,7 +91,8 @@ _services_option = localized.option(
       python -m experimento faults list
       python -m experimento faults run platform-kill
       python -m experimento faults run broker-kill --here
-      python -m experimento faults run receptor-down --require 'detection_p95<5s'
+      python -m experimento faults run receptor-down --require "detection_p95<5s"
+      python -m experimento faults run crash --experiment experiment.toml
       python -m experimento faults suite
       python -m experimento faults show broker-kill > broker-kill.json
     """),
@@ -138,20 +140,30 @@ def list_command(described: System | None, services_file: Path | None = None) ->
     processes = _list_processes(services_file, _unless_suite(described), here=services_file is None)
     titles = [_("Fallo"), _("Qué se hace")]
     if (described := _unless_suite(described)) is not None:
-        rows = [[fault.name, fault.title] for fault in list_faults(described).values()]
+        faults = list_faults(described).values()
+        rows = [[fault.name, fault.title] for fault in faults]
+        if not all(map(support.is_supported, faults)):
+            titles.append(_("Aquí"))
+            rows = [
+                [fault.name, fault.title, _("sí") if support.is_supported(fault) else _(_ONLY_WSL)] for fault in faults
+            ]
     else:
         titles += [_("Suite"), _("Aquí")]
         rows = [
-            [
-                fault.name,
-                fault.title,
-                _(PLACES[fault.place]),
-                sandboxes.find_missing_prerequisite(fault.place) or _("sí"),
-            ]
+            [fault.name, fault.title, _(PLACES[fault.place]), _describe_suite_support(fault)]
             for fault in list_faults(None, processes).values()
         ]
     make_screen().print(to_rich_table(Table(titles, rows)))
     return Exit.MET
+
+
+def _describe_suite_support(fault: Fault) -> str:
+    """Say whether this machine can inject one of the suite's faults, or what it lacks."""
+    if not support.is_supported(fault):
+        return _(_ONLY_WSL)
+    if windows.IS_WINDOWS:
+        return _("con --here")
+    return sandboxes.find_missing_prerequisite(fault.place) or _("sí")
 
 
 @command.command("show",
@@ -198,6 +210,8 @@ def run_command(
     system = _unless_suite(described)
     processes = _list_processes(services_file, system, here=here)
     faults = [_find_fault(name, system, processes) for name in names]
+    for fault in faults:
+        support.require_supported(fault, in_temporary_suite=system is None and not here)
     if system is not None:
         if here or stock:
             raise click.UsageError(_("--experiment no va con --here ni con --stock."))
@@ -238,7 +252,11 @@ def suite_command(
         faults = [
             fault for fault in list_faults(system).values() if "busy" not in fault.arguments
         ]  # not of any process
-        return _run_faults(*plan_load(ctx, faults, system), out, system=system)
+        for fault in faults:
+            if not support.is_supported(fault):
+                echo(_("Se omite «{name}»: {why}.", name=fault.name, why=_(_ONLY_WSL)))
+        return _run_faults(*plan_load(ctx, [*filter(support.is_supported, faults)], system), out, system=system)
+    support.refuse_on_windows("faults suite")
     missing = {kind: sandboxes.find_missing_prerequisite(kind) for kind in SandboxKind}
     applicable = [fault for fault in list_faults(None, processes).values() if fault.of_any or not stock]
     for fault in applicable:
@@ -258,6 +276,8 @@ def _choose_program(services_file: Path | None, *, stock: bool, late: bool) -> t
         raise click.UsageError(_("--acks-late solo va con --stock."))
     if services_file and stock:
         raise click.UsageError(_(_SERVICES_ALONE))
+    if services_file or stock:
+        support.refuse_on_windows("--stock" if stock else "--services")
     if services_file:
         return (*sandboxes.UP, "--services", str(services_file.absolute()))
     return (_STOCK_PROGRAM, *(["late"] if late else [])) if stock else sandboxes.UP
@@ -300,9 +320,6 @@ def _run_faults(
     program: Sequence[str] = sandboxes.UP,
     system: System | None = None,
 ) -> Exit:
-    # Also for another system: the engine needs POSIX sessions and signals.
-    if why := sandboxes.find_missing_prerequisite(SandboxKind.PLAIN):
-        raise make_unsupported_error(faults[0], why)
     settings = Settings.load()
     settings = replace(settings, var_dir=settings.var_dir.resolve())  # child processes start in another folder
     with _lock_running_system(settings, here=here, system=system):

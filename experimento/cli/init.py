@@ -43,11 +43,13 @@ from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import AUTO
 from experimento.discovery.vault import Vault
 from experimento.exits import Exit
+from experimento.faults.support import describe_refusal
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
 from experimento.runs.records import NAME
+from experimento.supervision import windows
 from experimento.system.file import env_file
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.reading import read_system
@@ -227,6 +229,9 @@ def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
 
 
 def _suggest_proof(file: Path) -> None:
+    if windows.IS_WINDOWS:
+        echo(describe_refusal("diagnose --prove"))
+        return
     command = _(
         "python -m experimento diagnose --experiment {path} --prove --severity high", path=shell_join(str(file))
     )

@@ -13,7 +13,6 @@ from comun.i18n import language
 
 language.use(language.choose([], get_user_environment()))
 
-import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -43,6 +42,7 @@ from experimento.faults.guard import Guard
 from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
+from experimento.faults.support import require_supported
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
 from experimento.processes.find import is_table_running
@@ -325,6 +325,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
     serves the monitor's reports, so none could come.
     """
     definition = scope.fault(fault)
+    require_supported(definition)
     _take_lock(scope)
     target = scope.target(fault)
     if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
@@ -334,7 +335,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
     if is_held and scope.system is None and definition.process != Role.API.id:
         target.held_process = definition.process
     # The fault of a direct call may outlive its caller, for another process to end it.
-    if _states and definition.process and fault not in _guards and sys.platform != "win32":
+    if _states and definition.process and fault not in _guards:
         _guards[fault] = Guard(scope.history)
     _active[fault] = scope.history
     fault_events.record_fault_event(

@@ -24,7 +24,7 @@ from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
 from experimento.faults.busy_worker import wait_for_running_task
 from experimento.faults.proxy import get_ack_path
-from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, SLOW
+from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, KILL, SLOW
 from experimento.faults.target import FaultTarget
 from experimento.processes.find import require_instance
 from experimento.processes.restart_plan import plan_restart
@@ -49,7 +49,7 @@ def start_load(words: list[str], environment: Mapping[str, str] | None = None) -
         cwd=WORK_DIR,
         env=environment,
         stdin=subprocess.DEVNULL,
-        preexec_fn=make_parent_death_hook(os.getpid(), signal.SIGKILL),  # noqa: PLW1509 - it only calls the kernel
+        preexec_fn=make_parent_death_hook(os.getpid(), KILL),  # noqa: PLW1509 - it only calls the kernel
     )
 
 

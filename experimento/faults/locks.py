@@ -1,6 +1,5 @@
 """The locks that the steps of an experiment take, so that `chaos run` excludes other faults as `faults run` does."""
 
-import sys
 import threading
 from collections.abc import Container
 from contextlib import ExitStack
@@ -19,8 +18,6 @@ class StepLocks:
 
     def take(self, history: Path) -> None:
         """Take a system's lock unless this process has it, and undo what a dead holder left. Raises FaultInProgress."""
-        if sys.platform == "win32":  # it has no flock(2)
-            return
         with self._mutex:
             if fault_events.get_held_lock(history) is not None:
                 return

@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -17,6 +18,7 @@ from comun.errors import SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.installation import python_command
+from comun.shell import end_command
 from experimento.exits import Exit
 from experimento.faults.catalogue import Fault
 from experimento.faults.detection import estimate_end
@@ -31,7 +33,7 @@ from experimento.faults.experiment import (
 from experimento.faults.injections import BURST
 from experimento.faults.journal_times import find_end_times, find_replacement_time
 from experimento.faults.outcome import FaultResult, decide_exit, list_shortfalls, measure_result
-from experimento.faults.sandbox import Sandbox, start_program
+from experimento.faults.sandbox import KILL, Sandbox, start_program
 from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
@@ -93,17 +95,17 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
     shared_locks = []
     if (lock := fault_events.get_held_lock(sandbox.var_dir)) is not None:  # otherwise the engine takes it
         shared_locks.append(lock)
-        argv += [str(sandbox.var_dir.resolve()), str(lock)]
+        argv += [str(sandbox.var_dir.resolve()), str(lock), str(os.getpid())]
     with (folder / "output.txt").open("wb") as output:
         # The engine must not receive Ctrl-C: it would roll back only after its load had finished.
-        engine = start_program(argv, sandbox.environment, output.fileno(), signal.SIGKILL, shared_locks)
+        engine = start_program(argv, sandbox.environment, output.fileno(), KILL, shared_locks)
     try:
         if load.repeat:
             _show_repetitions(engine, folder, load, load.repeat.times)
-        engine.wait()
+        while engine.poll() is None:
+            _wait_briefly(engine)
     except KeyboardInterrupt:
-        os.killpg(engine.pid, signal.SIGKILL)  # and the load with it
-        engine.wait()
+        _kill_engine(engine)
         raise
     finally:
         messages = rollback.replay(sandbox.var_dir, experiments=False)
@@ -136,14 +138,28 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         shutil.rmtree(sandbox.var_dir / rollback.FOLDER / BURST, ignore_errors=True)
 
 
+def _wait_briefly(engine: subprocess.Popen[bytes]) -> None:
+    """On Windows, Ctrl-C takes effect only once a wait for a process has ended."""
+    with suppress(subprocess.TimeoutExpired):
+        engine.wait(_PROGRESS)
+
+
+def _kill_engine(engine: subprocess.Popen[bytes]) -> None:
+    """Kill the engine with its load and its running `inject`. What an earlier `undo` has started keeps running."""
+    if sys.platform == "win32":
+        end_command(engine)
+    else:
+        os.killpg(engine.pid, signal.SIGKILL)
+        engine.wait()
+
+
 def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: FaultLoad, planned: int) -> None:
     """Show the progress of a repeated fault and the time left, until the engine exits."""
     console = make_console()
     now = MonotonicClock().now
     with ProgressBar(console, _("Repeticiones"), planned) as bar:
         while engine.poll() is None:
-            with suppress(subprocess.TimeoutExpired):
-                engine.wait(_PROGRESS)
+            _wait_briefly(engine)
             with suppress(OSError, SuiteError):  # the load has not started yet
                 observations = detection.read_observations(Path(files.read_text(folder / "folder")))
                 if observations and (finished := observations["repetitions"]):

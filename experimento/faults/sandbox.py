@@ -36,6 +36,8 @@ CLOCK = "clock"
 SLOW = "slow"
 DISK = "96m"  # size of the log manager's tmpfs
 UP = ("experimento", "up")  # the program that starts a suite
+KILL = getattr(signal, "SIGKILL", signal.SIGTERM)  # on Windows, SIGTERM kills
+_NEW_PROCESS_GROUP = getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0)  # on Windows, it ignores Ctrl-C
 _SOURCES = Path(__file__).parent / "preload"
 _NAMES = ("suite", "broker")  # of the two hosts
 _ADDRESSES = {"suite": "10.79.0.1", "broker": "10.79.0.2"}
@@ -88,7 +90,7 @@ def find_missing_prerequisite(place: SandboxKind) -> str:
         if not linux or shutil.which("ip") is None or shutil.which("unshare") is None:
             return _("hacen falta Linux, iproute2 y unshare")
         return "" if os.geteuid() == 0 else _("los espacios de nombres de red piden ser root")
-    return "" if sys.platform != "win32" else _("hace falta Linux o macOS")
+    return ""
 
 
 @contextmanager
@@ -252,8 +254,9 @@ def start_program(
         stdin=subprocess.DEVNULL,
         stdout=output,
         stderr=output,
-        pass_fds=pass_fds,
+        pass_fds=() if sys.platform == "win32" else pass_fds,
         start_new_session=True,
+        creationflags=_NEW_PROCESS_GROUP,
         preexec_fn=make_parent_death_hook(os.getpid(), orphaned),  # noqa: PLW1509 - it only calls the kernel
     )
 

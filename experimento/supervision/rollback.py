@@ -24,7 +24,7 @@ from comun import files, store
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.inputs.text_reader import TooLarge
-from comun.process_start import read_start_time
+from comun.process_start import read_birth_token
 from comun.reasons import reason
 from comun.shell import running_command, start_command
 from experimento.supervision import redis_settings
@@ -39,17 +39,17 @@ Step = Mapping[str, Any]
 
 def resume(pid: int) -> Step:
     """Return a step that resumes a suspended process."""
-    return {"do": "resume", "pid": pid, "born": read_start_time(pid)}
+    return {"do": "resume", "pid": pid, "born": read_birth_token(pid)}
 
 
 def wait(pid: int) -> Step:
     """Return a step that waits for a process to exit."""
-    return {"do": "wait", "pid": pid, "born": read_start_time(pid)}
+    return {"do": "wait", "pid": pid, "born": read_birth_token(pid)}
 
 
 def terminate(pid: int) -> Step:
     """Return a step that sends SIGTERM to a process, if it still runs."""
-    return {"do": "terminate", "pid": pid, "born": read_start_time(pid)}
+    return {"do": "terminate", "pid": pid, "born": read_birth_token(pid)}
 
 
 def unless_replaced(pid: int) -> Step:
@@ -107,7 +107,7 @@ def keep(var_dir: Path, name: str, steps: Sequence[Step], *, holds: str = "") ->
     folder = var_dir / FOLDER
     folder.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
     path = _record(var_dir, name)
-    record = {"fault": name, "by": os.getpid(), "born": read_start_time(os.getpid()), "steps": steps}
+    record = {"fault": name, "by": os.getpid(), "born": read_birth_token(os.getpid()), "steps": steps}
     files.replace(path, json.dumps(record | ({"holds": holds} if holds else {})))
     return path
 
@@ -130,7 +130,7 @@ def has_records(var_dir: Path, pid: int) -> bool:
 
 
 def _is_alive(pid: int, born: str | None) -> bool:
-    return born is not None and read_start_time(pid) == born
+    return born is not None and read_birth_token(pid) == born
 
 
 def forget(var_dir: Path, name: str) -> None:
@@ -218,7 +218,7 @@ def _terminate(step: Step) -> None:
 
 
 def _resume(step: Step) -> None:
-    if read_start_time(step["pid"]) == step["born"]:  # the PID has not been reused
+    if read_birth_token(step["pid"]) == step["born"]:  # the PID has not been reused
         with suppress(psutil.NoSuchProcess):
             psutil.Process(step["pid"]).resume()
 

@@ -18,6 +18,7 @@ from comun.reasons import reason
 from comun.secrets import mask
 from comun.shell import mask_output, running_command
 from comun.text import SHOWN, clean
+from experimento.supervision import windows
 from experimento.system.file import shell
 
 COMMAND_TIMEOUT = 120.0  # seconds for one command
@@ -63,13 +64,7 @@ def run_fault_command(
                 meanwhile(process)
                 code = process.wait(timeout)
         except subprocess.TimeoutExpired:
-            message = (
-                _("{command} no terminó en {seconds} s; para arrancar un servidor en segundo plano, añada &",
-                  command=label, seconds=round(timeout))
-                if key in ("inject", "undo")
-                else _("{command} no terminó en {seconds} s", command=label, seconds=round(timeout))
-            )  # fmt: skip
-            raise SuiteError(message) from None
+            raise SuiteError(_describe_timeout(label, key, round(timeout))) from None
         except OSError as exc:
             raise SuiteError(f"{label}: {reason(exc)}") from exc
         text = read_output(output)
@@ -78,6 +73,22 @@ def run_fault_command(
         message = _("«{program}» terminó con el código {code}", program=label, code=code)
         raise CommandFailed(message + _quote_first_and_last_line(error_text or text))
     return text
+
+
+def _describe_timeout(command: str, key: str, seconds: int) -> str:
+    if key not in ("inject", "undo"):
+        return _("{command} no terminó en {seconds} s", command=command, seconds=seconds)
+    if windows.IS_WINDOWS:
+        return _(
+            "{command} no terminó en {seconds} s; para arrancar un servidor en segundo plano, use «start /b»",
+            command=command,
+            seconds=seconds,
+        )
+    return _(
+        "{command} no terminó en {seconds} s; para arrancar un servidor en segundo plano, añada &",
+        command=command,
+        seconds=seconds,
+    )
 
 
 def read_output(file: IO[bytes]) -> str:

@@ -75,6 +75,7 @@ from experimento.proof.model.severity import Severity
 from experimento.proof.under_load import COUNTS
 from experimento.proof.wording import format_effect
 from experimento.reports import page
+from experimento.supervision import windows
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
 _SEEN = (RiskState.DEMONSTRATED, RiskState.OBSERVED)
@@ -200,7 +201,7 @@ def _needs_other_settings(report: DiagnosisReport) -> bool:
 
 def _choose_next_step(report: DiagnosisReport) -> str:
     code = choose_exit_code(report)
-    if not report.is_proved and code is not Exit.INCONCLUSIVE:
+    if not report.is_proved and code is not Exit.INCONCLUSIVE and not windows.IS_WINDOWS:
         return _advise_proof(code) + " " + _("Empiece por `--prove --severity high`.")
     command = _spell_command(report)
     if code is Exit.MET:

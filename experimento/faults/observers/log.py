@@ -4,7 +4,6 @@ import codecs
 import os
 import re
 import stat
-from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -14,6 +13,7 @@ from comun.inputs.text_reader import MIB, decode_line, detect_encoding
 from comun.secrets import mask
 from comun.shell import end_command, start_command
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
+from experimento.faults.observers.streams import open_shared, read_available
 from experimento.system.file import shell
 
 _HISTORY = MIB  # bytes of an existing log that are read for the monitor's initial state
@@ -88,7 +88,7 @@ class _OpenLog:
         """Start `history` bytes before the end, or at the start for None. Raises OSError."""
         if not stat.S_ISREG(path.stat().st_mode):  # opening a pipe would block
             raise OSError(0, _("no es un archivo normal"), str(path))
-        self.file: BinaryIO = path.open("rb", buffering=0)
+        self.file: BinaryIO = open_shared(path)
         self.status = os.fstat(self.file.fileno())
         self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
         self._lines = LogDecoder(self.file.read(_FINGERPRINT) if self._position else b"")
@@ -152,7 +152,6 @@ class LogCommand:
         self._lines = LogDecoder()
         self._last = ""
         self._output, writer = os.pipe()
-        os.set_blocking(self._output, False)
         try:
             self._process = start_command(command, folder, stdout=writer, stderr=writer)
         finally:
@@ -161,9 +160,8 @@ class LogCommand:
     def read(self) -> list[Reading]:
         code = self._process.poll()
         data = b""
-        with suppress(BlockingIOError):
-            while len(data) < _CHUNK and (chunk := os.read(self._output, _CHUNK)):
-                data += chunk
+        while len(data) < _CHUNK and (chunk := read_available(self._output, _CHUNK)):
+            data += chunk
         readings = [self._patterns.match(line) for line in self._lines.feed(data)]
         self._last = readings[-1].text if readings else self._last
         if code is None:

@@ -4,7 +4,8 @@ import re
 from collections.abc import Mapping
 
 from comun.inputs.variables import Escape, Lookup, choose_body_escape, escape_for_url, substitute
-from experimento.system.file import shell
+from experimento.supervision import windows
+from experimento.system.file import cmd_shell, shell
 
 SHELL_KEYS = {("put", "command"), ("put", "prepare"), ("witness", "command")}
 SHELL_KEYS |= {("process", key) for key in ("start", "stop", "kill", "exec")}
@@ -19,6 +20,11 @@ def expand(text: str, keys: tuple[str, ...], lookup: Lookup, content_type: str =
     `content_type` is that of the request. A default is part of the file and is not escaped.
     """
     protect = _hide_braces if _takes_placeholders(keys) else str
+    if keys in SHELL_KEYS and windows.IS_WINDOWS:
+        command = cmd_shell.expand(text, lookup, protect)
+        if keys[0] != "process":  # the file must stay usable, although only WSL stops and starts a process
+            cmd_shell.require_one_line(command)
+        return command.strip()
     if keys in SHELL_KEYS:
         return shell.expand(text, lookup, protect)
     escape = choose_body_escape(text, content_type.lower()) if keys in BODIES else _ESCAPES.get(keys)

@@ -4,9 +4,11 @@ import asyncio
 import sys
 from subprocess import PIPE
 
+import psutil
 import pytest
 
 from comun import shell
+from tests.support.waiting import wait_until
 
 # The grandchild inherits the pipe, so the output ends only when both have ended.
 CHILD = "import time; print(1, flush=True); time.sleep(600)"
@@ -38,3 +40,17 @@ def test_cancelling_ends_an_asynchronous_command(tmp_path):
         return process.returncode
 
     assert asyncio.run(cancel()) not in (None, 0)
+
+
+def test_killing_descendants_spares_what_a_finished_command_left_running():
+    """So Ctrl-C on Windows keeps the server that an earlier `undo` started."""
+    script = "(sleep 600 >/dev/null & echo $!); sleep 600"
+    with shell.running_command(script, stdout=PIPE) as process:
+        server = psutil.Process(int(process.stdout.readline()))
+        try:
+            wait_until(lambda: psutil.Process(process.pid) not in server.parents(), 30)
+            shell.kill_descendants(process.pid)
+            assert process.communicate(timeout=30)[0] == b""
+            assert server.status() not in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
+        finally:
+            server.kill()
