@@ -13,6 +13,8 @@ from comun.i18n import language
 
 language.use(language.choose([], get_user_environment()))
 
+import io
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -378,8 +380,15 @@ def _get_state(configuration: Configuration) -> ExperimentState:
         return ExperimentState()
     if not _states:
         isolate_environment()
+        _replace_unprintable_characters()
         _states.append(ExperimentState())
     return _states[0]
+
+
+def _replace_unprintable_characters() -> None:
+    """Windows writes redirected output in its code page, which lacks signs of the verdict such as ✓."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in ("strict", "surrogateescape"):
+        sys.stdout.reconfigure(errors="replace")
 
 
 def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -> int | None:

@@ -33,4 +33,5 @@ def refuse_on_windows(name: str) -> None:
 
 
 def describe_refusal(name: str) -> str:
+    """Return the sentence that says that `name` needs WSL."""
     return _("En Windows, «{name}» solo funciona dentro de WSL.", name=name)

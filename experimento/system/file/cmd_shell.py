@@ -72,7 +72,7 @@ def _append_word(command: str, word: str, name: str, following: str) -> str:
 def _require_quotable(command: str, word: str, name: str) -> None:
     if _UNQUOTABLE.search(word):
         raise ValueError(
-            _("cmd.exe no puede pasar el valor de {name}, que tiene comillas, % o un salto de línea", name=name)
+            _("cmd.exe no puede pasar el valor de {name}, que tiene comillas, «%» o un salto de línea", name=name)
         )
     if shell := _OTHER_SHELL.search(command):
         raise ValueError(
