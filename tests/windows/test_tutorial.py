@@ -100,13 +100,14 @@ def test_a_monitor_is_read_from_its_log(source):
 @pytest.mark.usefixtures("replicas")
 def test_ctrl_c_ends_the_command_and_undoes_the_fault():
     save_hanging_experiment()
-    console = Console(RUN)
+    console = Console(RUN.replace("python", "python.exe").split())
     wait_until(lambda: (CHECKOUT / "hanging").exists() or console.process.poll() is not None, TIMEOUT)
     assert not is_listening(REPLICA_PORT), console.text
     assert "espere a que termine" in run(RUN, Exit.UNAVAILABLE)
 
     console.press_ctrl_c()
     console.wait_for("Se ha deshecho el fallo «crash»")
+    assert console.wait() == Exit.INTERRUPTED
     wait_until(lambda: is_listening(REPLICA_PORT), TIMEOUT)
     require_only_the_repaired_example()
     assert "Traceback" not in console.text
