@@ -66,22 +66,22 @@ def describe_problems(
         if not consumers.workers:
             problems.append(_describe_missing_worker(consumers))
     if any(consumers.is_abandoned for consumers in all_consumers):
-        problems.append(
-            _(
-                "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
-                "Si ya está en marcha, compruebe su -Q y que tiene el mismo BROKER_URL que la API del monitor. "
-                "{advice}",
-                advice=advise_resuming(),
-            )
-        )
+        problems.append(_advise_starting_workers())
     return problems
 
 
-def advise_resuming() -> str:
-    """Say how to resume a process that its terminal has suspended. A Windows console does so while text is selected."""
-    if sys.platform == "win32":
-        return _("Si hay texto seleccionado en su ventana, pulse Esc.")
-    return _("Si lo suspendió con Ctrl-Z, reanúdelo con fg.")
+def _advise_starting_workers() -> str:
+    if sys.platform == "win32":  # there, a console suspends its program while text is selected
+        return _(
+            "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
+            "Si ya está en marcha, compruebe su -Q y que tiene el mismo BROKER_URL que la API del monitor. "
+            "Si hay texto seleccionado en su ventana, pulse Esc."
+        )
+    return _(
+        "Cada trabajador se arranca en su propia terminal, desde la raíz del proyecto. "
+        "Si ya está en marcha, compruebe su -Q y que tiene el mismo BROKER_URL que la API del monitor. "
+        "Si lo suspendió con Ctrl-Z, reanúdelo con fg."
+    )
 
 
 def _describe_wrong_worker(queue: str, pid: int) -> str:

@@ -47,7 +47,7 @@ class Purpose(NamedTuple):
 PURPOSES = (
     Purpose(
         N_("Medir la disponibilidad y la detección de fallos"),
-        "faults run receptor-down --require 'detection_p95<5s'",
+        'faults run receptor-down --require "detection_p95<5s"' + (" --here" if sys.platform == "win32" else ""),
         {
             "up": N_("Arranca toda la suite: broker, trabajadores y API."),
             "load": N_("Ejecuta una prueba de carga y emite un veredicto."),

@@ -51,7 +51,7 @@ _HELP = N_("""Prueba de disponibilidad del monitor.
       python test_monitor.py --threads 300
       python test_monitor.py --threads 1000 --requests 10 --pause 500ms
       python test_monitor.py --requests 100 --outage 20
-      python test_monitor.py --require 'service>=99.9%' --require 'p99<500ms'
+      python test_monitor.py --require "service>=99.9%" --require "p99<500ms"
       python test_monitor.py --url http://127.0.0.1:5001/status --timeout 30s
 
     Termina con 0 si el requisito se cumple, 1 si no, 2 si no es concluyente, 3 si hay peticiones perdidas o

@@ -62,7 +62,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 
     \b
     Ejemplos:
-      python -m experimento capacity --require 'p99<500ms' --require 'service>=99%'
+      python -m experimento capacity --require "p99<500ms" --require "service>=99%"
       python -m experimento capacity --by rate --start 100 --highest 3000
     """)
 )

@@ -32,7 +32,7 @@ from experimento.workload.run import RunSpec, run_and_report
     Ejemplos:
       python -m experimento load --threads 100 --requests 10
       python -m experimento load --rate 200/s --duration 30s --arrivals poisson
-      python -m experimento load --require 'service>=99.9%' --require 'p99<500ms' --require 'lost==0'
+      python -m experimento load --require "service>=99.9%" --require "p99<500ms" --require "lost==0"
       python -m experimento load --threads 50 --requests 1000 --pause 0 --until-decided
       python -m experimento load --rate 100/s --duration 80s --outage 20
       python -m experimento load --shape '10/s..200/s 30s, 200/s 1min, 1000/s 5s'

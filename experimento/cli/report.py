@@ -33,7 +33,7 @@ from experimento.stats.outage import DeclaredOutage
     \b
     Ejemplos:
       python -m experimento report
-      python -m experimento report runs/latest --require 'service>=99.9%' --require 'end_to_end_p99<1s'
+      python -m experimento report runs/latest --require "service>=99.9%" --require "end_to_end_p99<1s"
       python -m experimento report runs/latest --outage 5s
       python -m experimento report runs/latest --out junit.xml
       python -m experimento report runs/latest --format markdown >> "$GITHUB_STEP_SUMMARY"

@@ -369,7 +369,7 @@ def _summarize_reported(run: Run, measures: Measures) -> ReportedShare | None:
         if setting is not None and share.bounded
         else None
     )
-    reported: ReportedShare = {**_serialise_share(share), "setting": setting, "fits": fits}
+    reported = cast(ReportedShare, {**_serialise_share(share), "setting": setting, "fits": fits})
     if fits is False and (edited_files := run.plan.get("edited_files")):
         reported["fits"] = None  # a tactic is meant to change the share
         reported["edited_files"] = [clean(name) for name in edited_files]

@@ -10,7 +10,7 @@ import psutil
 from comun.config.discovery import supervisor_is_running
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from experimento.supervision import rollback, windows
+from experimento.supervision import windows
 from experimento.supervision.running import Running, read_supervised
 
 KILL_TIMEOUT = 10.0  # seconds between SIGTERM and SIGKILL
@@ -51,6 +51,8 @@ def wait_for_replacement(var_dir: Path, name: str, old: int | None, *, restarts:
 
 
 def _follow_next_start(var_dir: Path, suite: Running, name: str, restarts: int) -> None:
+    from experimento.supervision import rollback  # noqa: PLC0415 it imports redis, which `restart --help` does without
+
     process = suite.processes[name]
     if process.pid is None and name in rollback.list_held(var_dir):
         raise SuiteError(_("Un fallo inyectado retiene «{name}». Volverá cuando ese fallo acabe.", name=name))

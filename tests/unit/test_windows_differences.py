@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from comun import files, installation
-from comun.consumers import advise_resuming
+from comun.consumers import describe_problems, list_consumers
 from comun.errors import ConfigurationError
 from experimento import environment
 from experimento.runs import records
@@ -44,7 +44,7 @@ def test_a_suggested_word_is_quoted_for_cmd_and_powershell(word, quoted):
 def test_advice_fits_a_windows_console():
     with pytest.raises(ConfigurationError, match='por ejemplo: "service>=99%"'):
         parse_requirement("service")
-    assert "Ctrl-Z" not in advise_resuming()
+    assert describe_problems(list_consumers([], 0.0, ()))[-1].endswith("pulse Esc.")
 
 
 @pytest.mark.usefixtures("on_windows")

@@ -89,6 +89,14 @@ def test_closing_the_window_ends_every_process_and_stop_ends_the_next_suite():
 
 
 @pytest.mark.usefixtures("redis_server")
+def test_a_fault_of_the_receptor_runs_on_the_running_suite_and_one_of_a_process_is_refused():
+    start_suite()
+    assert "WSL" in run("python -m experimento faults run callcenter-kill --here", Exit.UNAVAILABLE)
+    fault = 'python -m experimento faults run receptor-down --here --rate 10/s --duration 20s --require "masked>=99%"'
+    assert "los clientes notan el fallo" in " ".join(run(fault, Exit.NOT_MET).split())
+
+
+@pytest.mark.usefixtures("redis_server")
 def test_the_six_terminals_run_the_experiment():
     section = (ROOT / "README.md").read_text().partition("### Windows")[2]
     _redis, *commands = section.split("```")[1].splitlines()[1:]

@@ -40,7 +40,7 @@ require = localized.option(
     "texts",
     multiple=True,
     metavar=N_("REQUISITO"),
-    help=N_("Requisito, como 'service>=99%', 'reported>=99%', 'p99<500ms' o 'lost==0'; se puede repetir."),
+    help=N_('Requisito, como "service>=99%", "reported>=99%", "p99<500ms" o "lost==0"; se puede repetir.'),
 )
 
 outage = localized.option(
@@ -107,6 +107,6 @@ def get_sequential_target(wanted: Sequence[Requirement]) -> float:
     target = _find_service_target(wanted)
     if target is None:
         raise click.UsageError(
-            _("--until-decided necesita un requisito sobre el servicio, como --require 'service>=99%'.")
+            _('--until-decided necesita un requisito sobre el servicio, como --require "service>=99%".')
         )
     return target

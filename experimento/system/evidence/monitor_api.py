@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from comun.config.settings import Settings
-from comun.consumers import QueueConsumers, advise_resuming, describe_problems
+from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import ConfigurationError
 from comun.http.client import HttpError, Response, fetch, fetch_all
 from comun.http.conditions import parse_json
@@ -122,7 +122,7 @@ class MonitorApi:
             return describe_stopped_api(self.url)
         except TimeoutError:
             if sys.platform == "win32":
-                return _("La API del monitor no responde. {advice}", advice=advise_resuming())
+                return _("La API del monitor no responde. Si hay texto seleccionado en su ventana, pulse Esc.")
             return _("La API del monitor no responde. Si la suspendió con Ctrl-Z, reanúdela en su terminal con: fg")
         except (OSError, HttpError, ConfigurationError):
             return ""

@@ -133,11 +133,12 @@ def test_a_broker_is_configured_when_the_variable_is_set(environ: dict[str, str]
     assert is_configured("BROKER_URL", environ) is configured
 
 
-def test_on_windows_it_says_how_the_suite_is_started_there(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_windows_refuses_what_needs_an_embedded_broker(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "platform", "win32")
-    with pytest.raises(SuiteError, match="dentro de WSL con «make run»"):
-        startup_checks.claim_var_dir(Settings(var_dir=tmp_path))
-    assert list(tmp_path.iterdir()) == []
+    with pytest.raises(SuiteError, match="WSL"):
+        startup_checks.require_posix()
+    with pytest.raises(SuiteError, match="STORE_URL"):
+        startup_checks.check_windows_start(Settings(broker_url="amqp://127.0.0.1:1//"), reload=False)
 
 
 @pytest.mark.parametrize(
