@@ -16,6 +16,8 @@ import sys
 import threading
 from asyncio.subprocess import DEVNULL, Process
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import CancelledError
+from contextlib import suppress
 from ctypes import wintypes
 from functools import cache
 from pathlib import Path
@@ -128,10 +130,11 @@ def read_output(descriptor: int, size: int, take: Callable[[bytes], None]) -> No
         take(chunk)
 
     def read_chunks() -> None:
-        while chunk := os.read(descriptor, size):
-            if text := chunk.replace(b"\r", b""):
-                asyncio.run_coroutine_threadsafe(deliver(text), loop).result()  # waiting keeps the memory bounded
-        loop.call_soon_threadsafe(take, b"")
+        with suppress(RuntimeError, CancelledError):  # the event loop has ended
+            while chunk := os.read(descriptor, size):
+                if text := chunk.replace(b"\r", b""):
+                    asyncio.run_coroutine_threadsafe(deliver(text), loop).result()  # waiting keeps the memory bounded
+            loop.call_soon_threadsafe(take, b"")
 
     threading.Thread(target=read_chunks, name="output", daemon=True).start()
 
