@@ -85,6 +85,7 @@ _services_option = localized.option(
     help=N_("""Inyecta fallos bajo carga y mide la disponibilidad, las pérdidas y la recuperación.
 
     Cada fallo es un experimento de Chaos Toolkit. Por omisión se ejecuta en una suite temporal.
+    En Windows, la mayoría de los ejemplos necesita WSL: «faults list» dice qué fallos funcionan sin él.
 
     \b
     Ejemplos:

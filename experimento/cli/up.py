@@ -112,7 +112,11 @@ def _alert_on_error(start: Callable[..., Exit]) -> Callable[..., Exit]:
     metavar=N_("ARCHIVO"),
     help=N_("Supervisar también los trabajadores y servicios propios que declara este archivo TOML."),
 )
-@localized.option("--reload", is_flag=True, help=N_("Reiniciar los procesos al guardar un archivo de código."))
+@localized.option(
+    "--reload",
+    is_flag=True,
+    help=N_("Reiniciar los procesos al guardar un archivo de código (en Windows, solo con WSL)."),
+)
 @localized.option("-v", "--verbose", is_flag=True, help=N_("Mostrar la salida de todos los procesos."))
 @_alert_on_error
 def command(
