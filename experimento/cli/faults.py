@@ -382,7 +382,8 @@ def _run_locked_faults(
                     _write_reports(results, load, folder, system)
     echo()
     page = str(shorten_path(folder / "faults.html"))
-    print_document([report.build_answer(results, page, _build_rerun_command(results, load))])
+    rerun = _build_rerun_command(results, load)
+    print_document([report.build_answer(results, page, rerun, for_programs=measure_width() >= WIDE)])
     return report.pick_worst_exit(results)
 
 

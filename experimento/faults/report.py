@@ -24,6 +24,7 @@ from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
     count_partly_read,
+    describe_observed,
     describe_served_counts,
     explain_added_answers,
     explain_assumption,
@@ -172,7 +173,7 @@ def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
     return list(render_items(_list_checks(played, explains_met=False), paint))
 
 
-def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
+def _list_checks(fault_run: FaultRun, *, explains_met: bool, for_programs: bool = False) -> list[Item]:
     """Return the checklist of a fault: its warnings, the conditions that it failed, and its requirements."""
     if fault_run.result is None:
         details = [_quote(_("Vea los detalles en {path}", path=fault_run.output))] if fault_run.output else []
@@ -190,7 +191,11 @@ def _list_checks(fault_run: FaultRun, *, explains_met: bool) -> list[Item]:
         verdict = Verdict(item["verdict"])
         reasons = [_explain_requirement(item, summary)] if explains_met or verdict is not Verdict.MET else []
         sentences = [_quote(format_sentences(text, list_quotations(summary))) for text in reasons if text]
-        checks.append(Item(build_requirement_title(item), sentences, Tone(verdict)))
+        if for_programs:  # scripts parse a line that ends with the verdict, so the value gets its own
+            title = f"{item['text']}: {verdict.text}"
+            checks.append(Item(title, [*sentences, describe_observed(item)], Tone(verdict)))
+        else:
+            checks.append(Item(build_requirement_title(item), sentences, Tone(verdict)))
     opening = [Item(_doubt_injection(summary), tone=Tone.UNSURE)] if _is_unconfirmed(fault_run) else []
     doubts = [Item(_quote(text), tone=Tone.UNSURE) for text in _iter_doubts(fault_run, fault_run.result)]
     return opening + (doubts + checks if tone is Tone.UNSURE else checks + doubts)
@@ -383,7 +388,9 @@ def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None
     ]
 
 
-def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "") -> Answer:
+def build_answer(
+    fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "", *, for_programs: bool = False
+) -> Answer:
     """Return the verdict, a line per requirement and the next step. A terminal also gives the `path` of the page.
 
     `rerun` is the command that would decide an inconclusive result.
@@ -391,14 +398,14 @@ def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = ""
     code = pick_worst_exit(fault_runs)
     if len(fault_runs) == 1:
         scope = _describe_injection(fault_runs[0])
-        checks = _list_checks(fault_runs[0], explains_met=True)
+        checks = _list_checks(fault_runs[0], explains_met=True, for_programs=for_programs)
     else:
         met = sum(fault_run.exit is Exit.MET for fault_run in fault_runs)
         scope = _("El sistema cumple con {n} de {total} fallos.", n=count(met), total=count(len(fault_runs)))
         checks = [
             Item(
                 Styled(fault_run.fault.name, bold=True),
-                _list_checks(fault_run, explains_met=False),
+                _list_checks(fault_run, explains_met=False, for_programs=for_programs),
                 _TONES[fault_run.exit],
             )
             for fault_run in sorted(fault_runs, key=lambda fault_run: list(STATES).index(fault_run.exit))

@@ -209,7 +209,7 @@ def test_other_clients_are_not_taken_for_refused_requests(seed, tmp_path, broker
     for number in range(60):
         application.publish(f"other-{number}", application.now - rng.randrange(12_000_000))
     (item,) = application.judge("unexpected==0")["requirements"]
-    assert (item["verdict"], item["observed"], "otro cliente" in item["reason"]) == ("inconclusive", 0, True)
+    assert (item["verdict"], item["observed"], "otro cliente" in item["reason"]) == ("inconclusive", None, True)
 
 
 def test_a_witness_cannot_find_a_refusal_without_an_id(tmp_path, broker_url):
