@@ -67,7 +67,7 @@ class Sandbox:
     @property
     def environment(self) -> dict[str, str]:
         """The environment for commands that address this suite."""
-        inherited = self.settings.environment()
+        inherited = self.settings.build_role_environment()  # so that a default does not look like a choice
         if self.settings.alert_stopped_after == Settings().alert_stopped_after:  # a fault stops it on purpose
             inherited["ALERT_STOPPED_AFTER"] = "3600"
         return {name: value for name, value in inherited.items() if name not in _NOT_INHERITED} | self.variables

@@ -163,6 +163,8 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
 
     page.start("CHECK_DEADLINE", ready).keep()
     page.run("callcenter-pause", Exit.NOT_MET).keep(*checklist)
+    page.project.run("CHECK_DEADLINE=30 python -m experimento load --threads 1 --requests 1")
+    assert json.loads(page.project.read("runs/latest/run.json"))["deadline"] == 30  # this terminal's, as released
     page.project.stop()
     page.save("spare.toml", "[services.spare]")
     page.start("spare.toml", ready).keep()

@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, urlsplit
 from rich.console import Console
 
 from comun import store
-from comun.config.settings import Settings
+from comun.config.settings import Settings, is_configured
 from comun.config.targets import DEFAULT
 from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
@@ -155,8 +155,8 @@ class SuiteEvidence:
             return None, []
 
     def _find_deadline(self) -> float:
-        """Return the CHECK_DEADLINE that this terminal has changed, or else that of the running suite."""
-        is_set_here = self.settings.check_deadline != Settings().check_deadline
+        """Return the CHECK_DEADLINE that this terminal sets, or else that of the running suite."""
+        is_set_here = self.settings.check_deadline != Settings().check_deadline or is_configured("CHECK_DEADLINE")
         state = None if is_set_here else self.api.read_state()
         return (state and state.deadline) or self.settings.check_deadline
 
