@@ -1,7 +1,7 @@
 """Compare the effects of a crashed request with those of the baselines: the requests without a crash.
 
 Effects are matched by their task and their site: kind, table and the application's call stack. Each site is then
-judged by how often it changed something. For SQL, `rows` judges what a repeat left in the database.
+judged by how often it changed something. `rows` and `files` judge rows and files by what is left at the end.
 """
 
 from collections import defaultdict
@@ -12,6 +12,7 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.changes import ChangeCounter, Tally, are_equal
 from experimento.proof.compare.claims import name_key
 from experimento.proof.compare.content import has_other_words, list_changed_fields
+from experimento.proof.compare.files import FileComparison, RequestFiles, is_followed_file
 from experimento.proof.compare.row_values import RowFinding
 from experimento.proof.compare.rows import RowComparison
 from experimento.proof.model.declarations import Declarations
@@ -37,6 +38,7 @@ class Reference:
         self.ignored_tasks = ignored_tasks
         self.postponed_tasks = postponed_tasks
         self.counter = ChangeCounter(recordings)
+        self.files = [RequestFiles(recording) for recording in recordings]
         self._tallies = [self.counter.tally(recording) for recording in recordings]
         # An example of each site's effects.
         self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
@@ -97,6 +99,7 @@ class _Comparison:
         self._recording = recording
         self._disrupted = disrupted
         self._tallies = reference.counter.tally(recording)
+        self._files = FileComparison(reference.files, recording)
         self._usual_sites = [site for site in reference.effects if self._is_compared(site)]
         self._interrupted = {owned.site: owned.effect for owned in recording.interrupted}
         # The sites that no baseline has. An effect is deducted from these tallies once it is explained.
@@ -143,12 +146,22 @@ class _Comparison:
         )
 
     def _is_shortfall_harmless(self, rows: RowComparison) -> bool:
-        """Return whether the missing effects change no data, or are clean-ups of tasks that ran undisturbed."""
-        sites = [site for site in self._usual_sites if self._count_shortfall(site)]
+        """Return whether only rows and files lack some writes, and all end as usual.
+
+        A task that ran undisturbed may also skip a clean-up, since an earlier trial may have left nothing to remove.
+        """
         undisturbed = self._recording.tasks.keys() - set(self._disrupted)
-        return rows.can_do_without(
-            [site for site in sites if site.owner not in undisturbed or not rows.is_clean_up(site)]
-        )
+        file_sites = []
+        other_sites = []
+        for site in filter(self._count_shortfall, self._usual_sites):
+            is_clean_up = rows.is_clean_up(site) or self._files.is_clean_up(site)
+            if is_clean_up and site.owner in undisturbed:
+                continue
+            if is_followed_file(self._reference.effects[site]):
+                file_sites.append(site)
+            else:
+                other_sites.append(site)
+        return self._files.can_do_without(file_sites) and all(map(rows.can_do_without, other_sites))
 
     def _is_after_usual_statement(self, finding: RowFinding) -> bool:
         """Return whether a finding's statement ran as often as usual in a disrupted request, but did less."""
@@ -224,7 +237,7 @@ class _Comparison:
         tally = self._tallies.get(site) or Tally(self._reference.effects[site])
         fewest_effects = self._reference.get_lowest_count(site)
         fewest_items = min(len(usual.items) for usual in self._reference.list_tallies(site))
-        return max(fewest_effects - tally.count, fewest_items - len(tally.items), 0)
+        return max(fewest_effects - tally.count, fewest_items - len(tally.items), self._files.count_shortfall(site))
 
     def _take_substitutes(self, site: Site, shortfall: int) -> tuple[int, list[EffectDifference]]:
         """Cover a site's shortfall with equivalent effects of new sites, and deduct those from their tallies.
@@ -266,10 +279,12 @@ class _Comparison:
                 continue
             expected = self._reference.get_highest_count(site)
             surplus = _count_surplus(tally, self._reference.list_tallies(site))
+            if is_followed_file(tally.effect):
+                surplus = self._files.count_surplus(site, surplus)
             if surplus == 0:  # a repeat wrote nothing new, but it may have restored an outdated value
                 if tally.count > expected and site in sites_with_wrong_value:
                     yield from self._judge_surplus(site, tally.effect, tally.count, expected)
-            elif self._excuse_if_rows_replaced(site):
+            elif self._excuse_if_entries_replaced(site):
                 continue
             elif surplus <= tally.doubts:  # every extra change is uncertain
                 yield self._describe(Deviation.UNSEEN, site, tally.effect, tally.count, expected)
@@ -279,13 +294,14 @@ class _Comparison:
             else:  # the count is not higher, but some items were added twice and others not at all
                 yield from self._judge_surplus(site, tally.effect, expected + surplus, expected)
 
-    def _excuse_if_rows_replaced(self, site: Site) -> bool:
-        """Return whether a site's repeat is one half of a harmless pair: a second run deletes rows and adds them again.
+    def _excuse_if_entries_replaced(self, site: Site) -> bool:
+        """Return whether a site's repeat is one half of a harmless pair, where the end state cannot be read.
 
-        A first run has nothing to delete, so the deleting site may be new. It is then marked as explained.
+        A second run deletes a list in Redis, and fills it again. A first run has nothing to delete, so the deleting
+        site may be new. It is then marked as explained.
         """
         effect = self._tallies[site].effect
-        if not effect.kind.is_store:
+        if not effect.kind.is_store or effect.kind is EffectKind.FILE:
             return False
         extra_rows = self._count_extra_rows(site)
         same_target = [other for other, tally in self._tallies.items() if _is_same_target(tally.effect, effect)]
@@ -294,9 +310,8 @@ class _Comparison:
             writers = [other for other in same_target if other not in removers]
             return any(self._count_extra_rows(writer) >= extra_rows for writer in writers)
 
-        is_addition = effect.kind is EffectKind.FILE or effect.action is Action.ADD
         removed_rows = sum(max(0, self._count_extra_rows(remover)) for remover in removers)
-        if not (is_addition and 0 < extra_rows <= removed_rows):
+        if not (effect.action is Action.ADD and 0 < extra_rows <= removed_rows):
             return False
         for remover in removers:
             if remover in self._new_tallies:
@@ -315,6 +330,8 @@ class _Comparison:
         for site, tally in self._new_tallies.items():
             effect = tally.effect
             if tally.changes <= 0 or site.owner == RELAY or not _is_judged_by_calls(effect):
+                continue
+            if is_followed_file(effect) and not self._files.count_surplus(site, tally.changes):
                 continue
             same_target = [other for other, usual in self._reference.effects.items() if _is_same_target(usual, effect)]
             expected = sum(map(self._reference.get_lowest_count, same_target))
@@ -360,8 +377,9 @@ class _Comparison:
         effects = self._reference.effects | {site: tally.effect for site, tally in self._tallies.items()}
         doubtful = {}
         for site, effect in effects.items():
-            varies = site.owner != WEB and self._reference.has_varying_count(site) and not rows.is_full_sweep(site)
-            if varies or not effect.kind.is_seen:
+            varies = site.owner != WEB and self._reference.has_varying_count(site)
+            is_uncountable = varies and not (rows.is_judged_by_values(site) or self._files.is_clean_up(site))
+            if is_uncountable or not effect.kind.is_seen:
                 doubtful[site] = effect
         doubtful |= _find_changed_caches(self._recording)
         unseen = {site: effect for site, effect in doubtful.items() if site.owner in self._disrupted}

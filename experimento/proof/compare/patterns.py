@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import shorten_to_word
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
-from experimento.proof.model.recording import WEB, Owner, Recording, Site, removes_file
+from experimento.proof.model.recording import WEB, Owner, Recording, Site, list_row_changes, removes_file
 
 _PRIMARY_KEY = "id"  # two tables may count in step, so it links nothing
 
@@ -65,6 +65,36 @@ class RowValues:
 
     def find_links(self, traits: Iterable[_Trait]) -> set[Link]:
         return {Link(column, *source) for column, digest in traits for source in self._sources.get(digest, ())}
+
+
+class OwnRows:
+    """Follows which rows are a request's, as their changes come in order.
+
+    A row that the request adds is its own, and so is a prepared one that it changes. But if it deletes a row that it
+    shares with other requests, such as a total, and inserts it again, that row is still nobody's.
+    """
+
+    def __init__(self, prepared_tables: Collection[str], earlier_rows: Collection[str] = ()) -> None:
+        """`earlier_rows` are those that earlier trials left unfinished."""
+        self._prepared_tables = prepared_tables
+        self._earlier_rows = earlier_rows
+        self._deleted_shared_rows: set[str] = set()
+        self.ids: set[str] = set()
+        self.values = RowValues()
+
+    def note_own_change(self, change: RowChange) -> None:
+        """Note a change that the request's view or tasks made."""
+        is_added = change.before is None and change.row not in self._deleted_shared_rows
+        is_prepared = change.table in self._prepared_tables and change.row not in self._earlier_rows
+        if is_added or is_prepared:
+            self.ids.add(change.row)
+            self.values.add(change)
+        elif change.after is None and change.row not in self.ids:
+            self._deleted_shared_rows.add(change.row)
+
+    def note_foreign_change(self, change: RowChange) -> None:
+        if change.before is None:  # SQLite uses a deleted row's key again
+            self.ids.discard(change.row)
 
 
 class _Sample(NamedTuple):
@@ -239,44 +269,55 @@ class _PatternKey(NamedTuple):
 def _find_due_values(baselines: Sequence[Recording]) -> dict[str, set[_Trait]]:
     """Return the tables of prepared rows, each with the values that a request first replaces, such as `scheduled`.
 
-    Each request changes other rows of such a table. A row that several change, such as a total, is nobody's.
+    Each request changes other rows of such a table.
     """
-    first_changes = [change for baseline in baselines for change in _list_first_changes(baseline)]
-    request_counts = Counter(change.row for change in first_changes)
+    shared_tables = _find_shared_tables(baselines)
     due_values: dict[str, set[_Trait]] = {}
+    for baseline in baselines:
+        for change in _list_first_changes(baseline):
+            if change.before is None or change.table in shared_tables:
+                continue
+            changed_columns = change.after or {}
+            replaced = {column: value for column, value in change.before.items() if value and column in changed_columns}
+            values = _list_traits(replaced)
+            due_values[change.table] = due_values.get(change.table, values) & values
+    return due_values
+
+
+def _find_shared_tables(baselines: Sequence[Recording]) -> set[str]:
+    """Return the tables in which a baseline changes a row that an earlier one left there, such as a total.
+
+    SQLite gives the key of a deleted row to the next one, which is another row.
+    """
+    left_rows: set[str] = set()
     shared_tables = set()
-    for change in first_changes:
-        if change.before is None:
-            continue
-        if request_counts[change.row] > 1:
-            shared_tables.add(change.table)
-        changed_columns = change.after or {}
-        replaced = {column: value for column, value in change.before.items() if value and column in changed_columns}
-        values = _list_traits(replaced)
-        due_values[change.table] = due_values.get(change.table, values) & values
-    return {table: values for table, values in due_values.items() if table not in shared_tables}
+    for baseline in baselines:
+        shared_tables |= {change.table for change in _list_first_changes(baseline) if change.row in left_rows}
+        for change in list_row_changes(effect for _owner, effect in baseline.effects):
+            if change.after is None:
+                left_rows.discard(change.row)
+            else:
+                left_rows.add(change.row)
+    return shared_tables
 
 
 def _list_first_changes(baseline: Recording) -> Iterable[RowChange]:
     first_by_row: dict[str, RowChange] = {}
-    for _owner, effect in baseline.effects:
-        for change in effect.changes or ():
-            first_by_row.setdefault(change.row, change)
+    for change in list_row_changes(effect for _owner, effect in baseline.effects):
+        first_by_row.setdefault(change.row, change)
     return first_by_row.values()
 
 
 def _take_samples(baseline: Recording, prepared_tables: Collection[str]) -> dict[_PatternKey, _Sample]:
     pieces = defaultdict(list)
-    rows = set()
-    values = RowValues()
+    rows = OwnRows(prepared_tables)
     for owned in baseline.effects:
         for piece in split_effect(owned.effect):
             if owned.effect.kind.is_seen and owned.effect.action is not Action.CACHE:
                 pieces[_PatternKey(owned.site, piece.target, piece.action)].append(piece)
-            if piece.change and (piece.action is Action.ADD or piece.change.table in prepared_tables):
-                rows.add(piece.change.row)
-                values.add(piece.change)
-    return {key: _Sample(site_pieces, rows, values) for key, site_pieces in pieces.items()}
+            if piece.change:
+                rows.note_own_change(piece.change)
+    return {key: _Sample(site_pieces, rows.ids, rows.values) for key, site_pieces in pieces.items()}
 
 
 def _list_traits(columns: Mapping[str, Sequence[str]]) -> set[_Trait]:

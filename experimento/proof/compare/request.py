@@ -11,7 +11,7 @@ from experimento.proof.compare.ticks import TickRoutine
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Crash, Observation
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, is_cache
+from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, is_cache, list_effects, list_row_changes
 
 
 class ObservedRequest:
@@ -34,8 +34,23 @@ class ObservedRequest:
                 is_after_crash = observation.follows_fault(position)
                 is_in_failed_run = operation.run in observation.failed_runs
                 acts += [Act(actor, effect, is_after_crash, is_in_failed_run) for effect in operation.effects]
-        attribution = Attribution(self.usual.patterns, acts, has_overlap=self.actors.has_overlap)
+        attribution = Attribution(self.usual.patterns, acts, self.earlier_rows, has_overlap=self.actors.has_overlap)
         return attribution.find_share(self.usual.reference.effects)
+
+    @cached_property
+    def earlier_rows(self) -> set[str]:
+        """The rows of earlier trials that came on top of the request's own work.
+
+        A tick takes one coupon. If it takes the one that an earlier trial gave back, that coupon is its own.
+        """
+        earlier = self.observation.earlier_rows
+        if not earlier:
+            return set()
+        usual_counts = self.usual.last.observation.count_found_rows()
+        own_counts = self.observation.count_found_rows(without=earlier)
+        short_tables = (usual_counts - own_counts).keys() & self.usual.patterns.prepared_tables
+        changes = list_row_changes(list_effects(self.observation.operations))
+        return {change.row for change in changes if change.row in earlier and change.table not in short_tables}
 
     @cached_property
     def recording(self) -> Recording:

@@ -68,11 +68,42 @@ class RowHistory:
         writes = self.writes[column]
         return len(writes) > 1 and compare_values(self.initial.get(column, ()), writes[-1].value) is Likeness.EQUAL
 
+    def list_columns_written_by(self, site: Site) -> list[str]:
+        return [column for column, writes in self.writes.items() if any(write.site == site for write in writes)]
+
     def write(self, column: str, write: CellWrite) -> None:
         """Give a column a value. An equal value, such as a newer `updated_at`, is no write."""
         if column not in self.values or compare_values(self.values[column], write.value) is not Likeness.EQUAL:
             self.writes[column].append(write)
         self.values[column] = write.value
+
+
+@dataclass
+class Turnover:
+    """How the number of rows in one table changed during a request."""
+
+    new_rows: int = 0  # those that the request added, and that still exist
+    most_new_rows: int = 0  # at any one time
+    cleared_rows: int = 0  # those that the latest run of removals took, whether new or old
+    new_rows_after_clearing: int = 0  # those that this run of removals left
+    _is_clearing: bool = False
+
+    def add_row(self) -> None:
+        self.new_rows += 1
+        self.most_new_rows = max(self.most_new_rows, self.new_rows)
+        self._is_clearing = False
+
+    def remove_row(self, *, is_new: bool) -> None:
+        self.cleared_rows = self.cleared_rows + 1 if self._is_clearing else 1
+        self.new_rows -= is_new
+        self.new_rows_after_clearing = self.new_rows
+        self._is_clearing = True
+
+    @property
+    def is_rebuild(self) -> bool:
+        """Whether the removed rows were replaced by one set. It may have grown, but a second set would double it."""
+        has_one_set = self.cleared_rows <= self.new_rows < 2 * self.cleared_rows
+        return has_one_set and self.new_rows_after_clearing == 0
 
 
 class RequestRows:
@@ -86,6 +117,7 @@ class RequestRows:
         self._stored: dict[str, RowHistory] = {}  # the rows that exist, by id
         self._rejoined: set[RowHistory] = set()
         self.executions = Counter[Site]()
+        self.turnovers: dict[str, Turnover] = defaultdict(Turnover)  # by table
         conditions = set()
         for write in effects:
             effect = write.effect
@@ -109,6 +141,15 @@ class RequestRows:
         """Return whether one table's replaced rows had and got these keys. Equal rows may be joined in any order."""
         return not self._tables_by_old_key[old].isdisjoint(self._tables_by_new_key[new])
 
+    def count_changed_values(self, table: str, column: str) -> Counter[Value]:
+        """Count the values in which a column ends, in the rows where it began with another.
+
+        Of a time, the last digest is the one relative to now.
+        """
+        rows = [row for row in self._histories if row.table == table and not row.removal and row.writes.get(column)]
+        endings = [(row.initial.get(column, ()), row.writes[column][-1].value) for row in rows]
+        return Counter(tuple(last[-1:]) for first, last in endings if compare_values(first, last) is not Likeness.EQUAL)
+
     def _is_newcomer(self, change: RowChange, table: str) -> bool:
         """Return whether a repeated condition matched a row that the request has never seen: someone else's."""
         return change.table == table and change.before is not None and change.row not in self._stored
@@ -120,8 +161,10 @@ class RequestRows:
             row = self._apply_change(execution, change)
             if change.before is None:
                 added[row.table].append(row)
+                self.turnovers[row.table].add_row()
             elif change.after is None:
                 removed[row.table].append(row)
+                self.turnovers[row.table].remove_row(is_new=row.addition is not None)
         # One row in the place of another is an update, as by `REPLACE` or in a table without a key.
         for table, new_rows in added.items():
             if len(new_rows) == len(removed[table]) == 1:

@@ -147,13 +147,6 @@ class ValueComparison:
             if is_untouched and all(profile.writes_data for profile in self._usual.list_profiles(writer)):
                 yield RowFinding(Deviation.ALTERED, *writer)
 
-    def are_restored_as_usual(self) -> bool:
-        """Return whether every cell that usually returns to its first value has done so."""
-        return all(
-            profile.restores or not any(usual.restores for usual in self._usual.list_profiles(writer))
-            for writer, profile in self._profiles.items()
-        )
-
     def _replay(self, row: RowHistory, column: str) -> _Replay:
         """Go through a cell's writes, and separate the repeats from the first writes."""
         expected = row.initial.get(column, ())

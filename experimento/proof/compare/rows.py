@@ -78,28 +78,44 @@ class RowComparison:
     def _is_fully_read(self, site: Site, table: str) -> bool:
         return all(unread_site != site and unread_table != table for unread_site, unread_table in self._unread)
 
-    def can_do_without(self, sites: Collection[Site]) -> bool:
-        """Return whether the data ends the same if these usual sites are skipped, as with `n + 1` and then `n - 1`."""
-        if any(site in sites for site, _table in self._unread) or not self._values.are_restored_as_usual():
+    def can_do_without(self, site: Site) -> bool:
+        """Return whether the rows end as in every baseline, although some of a site's statements are missing.
+
+        `state = 'started'` was never stored, but `state = 'done'` was. Or neither `n + 1` nor the later `n - 1` ran.
+        """
+        usual_rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
+        if not usual_rows or not all(self._is_fully_read(site, row.table) for row in usual_rows):
             return False
-        for site in sites:
-            rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
-            if not rows or any(_leaves_trace(site, row) for row in rows):
-                return False
-        return True
+        if any(_must_be_written(site, row) for row in usual_rows):
+            return False
+        columns = {(row.table, column) for row in usual_rows for column in row.list_columns_written_by(site)}
+        tables_with_passing_rows = {row.table for row in usual_rows if row.addition and row.removal}
+
+        def describe_end(rows: RequestRows) -> tuple[object, ...]:
+            new_row_counts = [rows.turnovers[table].new_rows for table in sorted(tables_with_passing_rows)]
+            return *new_row_counts, *(rows.count_changed_values(*column) for column in sorted(columns))
+
+        return all(describe_end(self._rows) == describe_end(baseline) for baseline in self._usual_rows)
 
     def is_clean_up(self, site: Site) -> bool:
         """Return whether a site only deletes rows that are older than its request, and so may find none."""
         rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
         return bool(rows) and all(row.removed_by == site and not row.addition for row in rows)
 
-    def is_full_sweep(self, site: Site) -> bool:
-        """Return whether a site updated the request's own rows and all those that it updated in the baselines.
-
-        Its count then varies only because its table grows, and the values of its rows decide.
-        """
+    def is_judged_by_values(self, site: Site) -> bool:
+        """Return whether a site's count varies only because its table grows, so that the values of its rows decide."""
         if any(unread_site == site for unread_site, _table in self._unread):
             return False
+        tables = {row.table for row in _list_touched_rows(self._rows, site)}
+        is_rebuild = bool(tables) and all(map(self._is_rebuilt, tables))
+        return is_rebuild or self._is_full_sweep(site)
+
+    def _is_rebuilt(self, table: str) -> bool:
+        """Return whether this request, like every baseline, emptied a table and filled it once."""
+        return all(rows.turnovers[table].is_rebuild for rows in (self._rows, *self._usual_rows))
+
+    def _is_full_sweep(self, site: Site) -> bool:
+        """Return whether a site updated the request's own rows and all those that it updated in the baselines."""
         rows = _list_touched_rows(self._rows, site)
         if any(site in (row.added_by, row.removed_by) for row in rows):
             return False
@@ -118,7 +134,8 @@ class RowComparison:
         added = self._counts[table].added
         usual = [counts[table].added for counts in self._usual_counts]
         usual_total = max(counts.total() for counts in usual)
-        if added.total() <= usual_total:
+        is_growing_rebuild = self._is_rebuilt(table) and len({counts.total() for counts in usual}) > 1
+        if added.total() <= usual_total or is_growing_rebuild:
             return
         for site in self._select_grown_sites(added, usual):
             rows = _list_added_rows(self._rows, site, table)
@@ -137,7 +154,11 @@ class RowComparison:
     def _list_extra_removals(self, table: str) -> Iterator[RowFinding]:
         actual = self._counts[table]
         usual = [counts[table] for counts in self._usual_counts]
-        lacks_own_rows = actual.added.total() < min(counts.added.total() for counts in usual)
+        # A retry clears the half of the rows that it finds, and fails again. Then it is the insert that is missing.
+        was_complete = self._rows.turnovers[table].most_new_rows >= min(
+            baseline.turnovers[table].new_rows for baseline in self._usual_rows
+        )
+        lacks_own_rows = was_complete and actual.added.total() < min(counts.added.total() for counts in usual)
         lacks_old_rows = actual.old_rows_removed > max(counts.old_rows_removed for counts in usual)
         if not lacks_own_rows and not lacks_old_rows:
             return
@@ -280,14 +301,14 @@ def _count_copies(rows: Sequence[RowHistory]) -> int:
     return len(rows) - len(set(map(describe_new_row, rows)))
 
 
-def _leaves_trace(site: Site, row: RowHistory) -> bool:
-    """Return whether a site's writes matter to how a row ends."""
-    if site in (row.added_by, row.removed_by):
-        return True
-    columns = [column for column, writes in row.writes.items() if any(write.site == site for write in writes)]
-    if not columns:  # in an older row, the value may be there only because of the proof's earlier requests
+def _must_be_written(site: Site, row: RowHistory) -> bool:
+    """Return whether no other write can make up for what a site does to a row in a baseline."""
+    if site == row.added_by:
+        return not row.removal
+    if site == row.removed_by:
         return not row.addition
-    return not all(map(row.is_restored, columns))
+    # An older row may already have the site's value only because of the proof's earlier requests.
+    return not (row.addition or row.list_columns_written_by(site))
 
 
 def _may_undo(other: Effect, addition: Effect) -> bool:

@@ -3,7 +3,7 @@
 A task that sends every waiting mail also sends those that a crashed request left. So a piece of work belongs to the
 request whose row it concerns, whoever does it. The evidence is, from the strongest to the weakest:
 
-1. The piece changes a row that the request added, or a row of `[put] prepare` that the request has changed.
+1. The piece changes a row that the request added, or a row of `[put] prepare` that no earlier trial left unfinished.
 2. It repeats a value of such a row, as a mail does with its recipient.
 3. Its job did as many pieces as it advanced rows: of two mails for two rows, one is each row's.
 
@@ -22,7 +22,7 @@ from typing import NamedTuple
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.actors import Actor, Party
 from experimento.proof.compare.content import mentions_new_failure
-from experimento.proof.compare.patterns import Pattern, Patterns, Piece, RowValues, split_effect
+from experimento.proof.compare.patterns import OwnRows, Pattern, Patterns, Piece, RowValues, split_effect
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site
 
 _MESSAGES = (EffectKind.MAIL, EffectKind.HTTP)
@@ -133,11 +133,13 @@ class _Job:
 class Attribution:
     """Divides what happened during one request between that request and the others."""
 
-    def __init__(self, patterns: Patterns, acts: Iterable[Act], *, has_overlap: bool = False) -> None:
-        """With `has_overlap`, the rows that seem to be the request's may be another client's."""
+    def __init__(
+        self, patterns: Patterns, acts: Iterable[Act], earlier_rows: Collection[str] = (), *, has_overlap: bool = False
+    ) -> None:
+        """`earlier_rows` are earlier trials'. With `has_overlap`, the rows that seem its own may be another client's."""
         self._patterns = patterns
-        self._rows: set[str] = set()  # the request's own
-        self._own_values = RowValues()
+        self._earlier_rows = earlier_rows
+        self._rows = OwnRows(patterns.prepared_tables, earlier_rows)
         self._other_values = RowValues()
         self._entries = [
             self._enter(position, act, piece) for position, act in enumerate(acts) for piece in split_effect(act.effect)
@@ -174,7 +176,7 @@ class Attribution:
             taken_over={pattern.site.owner for pattern in replaced if isinstance(pattern.site.owner, str)},
             helpers={entry.act.actor.job for entry in adopted},
             is_mixed=any(entry.is_task_work for entry in moved),
-            rows=self._rows,
+            rows=self._rows.ids,
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
             is_failed_by_sweeper=bool(failure_marks),
             is_released_by_sweeper=any(map(self._is_release, self._list_last_sweeps())),
@@ -208,12 +210,11 @@ class Attribution:
         """Note whose row a piece changes, and give it the claim that holds without further evidence."""
         is_request = act.actor.party.is_request
         change = piece.change
-        if change and is_request and (piece.action is Action.ADD or change.table in self._patterns.prepared_tables):
-            self._rows.add(change.row)
-            self._own_values.add(change)
-        elif change and piece.action is Action.ADD:  # SQLite uses a deleted row's key again
-            self._rows.discard(change.row)
-        is_own_row = change is not None and change.row in self._rows
+        if change and is_request:
+            self._rows.note_own_change(change)
+        elif change:
+            self._rows.note_foreign_change(change)
+        is_own_row = change is not None and change.row in self._rows.ids
         if change and not is_own_row:
             self._other_values.add(change)
 
@@ -222,7 +223,14 @@ class Attribution:
         if not (pattern or is_request):
             pattern = self._patterns.find_similar(piece)
         claim = _Claim.OWN if is_request else self._judge_unusual(act, piece, is_own_row=is_own_row)
-        return _Entry(position, act, piece, pattern, is_at_usual_site, is_own_row, claim)
+        entry = _Entry(position, act, piece, pattern, is_at_usual_site, is_own_row, claim)
+        if pattern is None and self._is_earlier_work(entry):
+            entry.claim = _Claim.FOREIGN
+        return entry
+
+    def _is_earlier_work(self, entry: _Entry) -> bool:
+        change = entry.piece.change
+        return change is not None and change.row in self._earlier_rows and not entry.is_own_row
 
     def _judge_unusual(self, act: Act, piece: Piece, *, is_own_row: bool) -> _Claim:
         """Judge another's piece that fits no pattern. It may still do the request's work in its own way."""
@@ -231,7 +239,7 @@ class Attribution:
         if _is_relayed_blindly(piece.effect):
             return _Claim.SUBSTITUTE
         patterns = self._patterns.list_on_target(piece)
-        has_own_mark = any(self._own_values.find_links(other.select_marks(piece)) & other.links for other in patterns)
+        has_own_mark = any(self._rows.values.find_links(other.select_marks(piece)) & other.links for other in patterns)
         return _Claim.POSSIBLE_SUBSTITUTE if is_own_row or has_own_mark else _Claim.FOREIGN
 
     def _were_rows_observed(self, own_entries: Sequence[_Entry]) -> bool:
@@ -269,7 +277,7 @@ class Attribution:
         if pattern.is_progress:
             if entry.is_own_row:
                 return _claim_own(job, pattern, entry)
-            is_stray_write = job.party.is_request and not entry.is_progress
+            is_stray_write = job.party.is_request and not (entry.is_progress or self._is_earlier_work(entry))
             return _Claim.OWN if is_stray_write else _Claim.FOREIGN
         is_working_alone = job.party.is_request and not (job.other_rows or job.has_surplus(pattern))
         if is_working_alone and (entry.piece.change or not self._has_other_work):
@@ -277,7 +285,7 @@ class Attribution:
         if not pattern.links:
             return None
         marks = pattern.select_marks(entry.piece)
-        own_links = self._own_values.find_links(marks) & pattern.links
+        own_links = self._rows.values.find_links(marks) & pattern.links
         if own_links:
             return _claim_own(job, pattern, entry) if own_links == pattern.links else None
         # A request's own task may also write a wrong value, which is nobody's.

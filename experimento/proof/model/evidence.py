@@ -23,7 +23,7 @@ from experimento.causes.trials import Victim
 from experimento.journal.workers import Worker
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import BASELINE, CrashPoint
-from experimento.proof.model.recording import mask_ignored
+from experimento.proof.model.recording import list_row_changes, mask_ignored
 from experimento.proof.model.row import ExpiredKey, LostRetry, NextTick, SecondRun, find_lost_retry
 
 # An operation is stored as its line in the agent's file.
@@ -149,6 +149,7 @@ class Observation:
     queries: Sequence[_StoredOperation] = ()  # those before which an overlap may hold a run
     next_ticks: int = 0  # how many ticks followed the fault, and count as part of the request
     after_worker_lost: Sequence[_StoredOperation] = ()  # what handlers did when a pool process died; never compared
+    earlier_rows: frozenset[str] = frozenset()  # those of its rows that earlier trials had left unfinished
 
     @property
     def calls(self) -> list[Operation]:
@@ -165,6 +166,13 @@ class Observation:
         ended = [operation for operation in self.operations if operation.has_ended]
         own = [record for record in ended if record.task in self.own_tasks or (record.name and not record.task)]
         return [effect for operation in own for effect in operation.effects]
+
+    def count_found_rows(self, *, without: Collection[str] = ()) -> Counter[str]:
+        """Count, by table, the rows that its tasks changed and did not add."""
+        changes = list_row_changes(self.list_tick_effects())
+        left_out = {change.row for change in changes if change.before is None}.union(without)
+        tables = {change.row: change.table for change in changes if change.row not in left_out}
+        return Counter(tables.values())
 
     def follows_fault(self, position: int) -> bool:
         """Return whether the operation at a position came after the fault."""

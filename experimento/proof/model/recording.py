@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from celery_accounting.effects.record import Action, Effect, EffectKind, Operation, RowChange
 
 
 class NonTask(Enum):
@@ -80,6 +80,10 @@ def removes_file(effect: Effect) -> bool:
 def list_effects(operations: Iterable[Operation]) -> list[Effect]:
     """Return the effects of some records in order, those of start records too."""
     return [effect for operation in operations for effect in operation.effects]
+
+
+def list_row_changes(effects: Iterable[Effect]) -> list[RowChange]:
+    return [change for effect in effects for change in effect.changes or ()]
 
 
 def list_publications(operations: Iterable[Operation]) -> list[Effect]:
