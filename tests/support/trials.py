@@ -38,20 +38,36 @@ def insert(table, *keys, line=1):
     return Effect(EffectKind.SQL, table, (f"tasks.py:{line}",), rows=len(rows), changes=rows)
 
 
+def change_rows(table, *changes, line=1):
+    """Return a statement from triples of a row's key and its columns before and after: `("1", {"n": 1}, None)`."""
+
+    def digest(columns):
+        return columns and {name: (str(value),) for name, value in columns.items()}
+
+    rows = [RowChange(table, f"{table} {key}", digest(old), digest(new), keys=["id"]) for key, old, new in changes]
+    _key, before, after = changes[0]
+    action = Action.ADD if before is None else Action.REMOVE if after is None else Action.SET
+    return Effect(EffectKind.SQL, table, (f"tasks.py:{line}",), action, "where", rows=len(rows), changes=rows)
+
+
 def call(kind, target, action=Action.ADD, *, line=1, **fields):
     """Return any other effect, such as `call("redis", "INCRBY visits:*")`."""
     return Effect(EffectKind(kind), target, (f"tasks.py:{line}",), action, target, **{"counts_from": (), **fields})
 
 
-def make_trial(usual_effects, effects, trial=Trial.CHILD_KILL, **fields):
-    """Return the evidence of a request with `effects`, and its baselines. An error refuses the last usual effect."""
+def make_trial(usual_effects, effects, trial=Trial.CHILD_KILL, *, first_effects=None, **fields):
+    """Return the evidence of a request with `effects`, and its baselines. An error refuses the last usual effect.
+
+    `first_effects` are those of the first baseline, if they differ from the second's.
+    """
     task = "" if trial.hits_web else TASK
 
     def observe(effects):
         operations = [Operation("p", number, 0, True, [effect], task, task) for number, effect in enumerate(effects, 1)]
         return Observation(operations, own_tasks={TASK: TASK}, operations_before_response=len(effects))
 
-    usual = UsualRequest([Baseline(observe(usual_effects), frozenset("p"))] * 2, frozenset([TASK]), "web")
+    baselines = [Baseline(observe(usual), frozenset("p")) for usual in (first_effects or usual_effects, usual_effects)]
+    usual = UsualRequest(baselines, frozenset([TASK]), "web")
     last = usual_effects[-1]
     point = CrashPoint(
         task or "web", CrashStep.EFFECT, trial, effect=NextEffect(last.kind, last.target, last.where, last.site)

@@ -13,7 +13,8 @@ from typing import NamedTuple
 from celery_accounting.effects.digests import Likeness, compare_values, is_unreadable, list_readings, select_certain
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.claims import Claims
-from experimento.proof.model.recording import OwnedEffect, Recording, Site, removes_file
+from experimento.proof.compare.files import drop_compaction
+from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
 _SiteField = tuple[Site, str]  # a site, and the name of a field that it writes
 _Item = tuple[EffectKind, str, str]  # the kind, the table if it is a row, and `Effect.item`
@@ -188,7 +189,7 @@ class ChangeCounter:
         """Leave out caches and temporary items, and the removal of a lock that a crashed run left behind."""
         temporary_items = set()
         writes = []
-        for write in _drop_compaction(recording.effects):
+        for write in drop_compaction(recording.effects):
             action = write.effect.action
             item = _identify_item(write.effect)
             is_clean_up = action is Action.REMOVE and item in temporary_items and write.site not in self._usual_sites
@@ -253,19 +254,6 @@ class ChangeCounter:
 def are_equal(value: Iterable[str], other: Iterable[str]) -> bool:
     """Return whether two values are certainly equal. One that the database computes equals no other."""
     return not set(select_certain(value)).isdisjoint(other)
-
-
-def _drop_compaction(writes: Sequence[OwnedEffect]) -> list[OwnedEffect]:
-    """Leave out the older files that a line removes while it writes new ones.
-
-    A search index merges its segments in every fifth request, whether or not that request has a fault.
-    """
-    written = [write for write in writes if write.effect.kind is EffectKind.FILE and not removes_file(write.effect)]
-    writing_sites = {write.site for write in written}
-    own_files = {(write.owner, write.effect.item) for write in written}
-    return [
-        write for write in writes if write.site not in writing_sites or (write.owner, write.effect.item) in own_files
-    ]
 
 
 def _find_written_back_fields(recording: Recording) -> set[_SiteField]:

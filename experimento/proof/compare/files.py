@@ -10,12 +10,25 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.model.recording import RELAY, OwnedEffect, Recording, Site
+from experimento.proof.model.recording import RELAY, OwnedEffect, Recording, Site, removes_file
 
 
 def is_followed_file(effect: Effect) -> bool:
     """Return whether an effect changes a known path. A write to a file that was already open has none."""
     return effect.kind is EffectKind.FILE and bool(effect.item) and effect.action is not Action.CACHE
+
+
+def drop_compaction(writes: Sequence[OwnedEffect]) -> list[OwnedEffect]:
+    """Leave out the older files that a line removes while it writes new ones.
+
+    A search index merges its segments in every fifth request, whether or not that request has a fault.
+    """
+    written = [write for write in writes if write.effect.kind is EffectKind.FILE and not removes_file(write.effect)]
+    writing_sites = {write.site for write in written}
+    own_files = {(write.owner, write.effect.item) for write in written}
+    return [
+        write for write in writes if write.site not in writing_sites or (write.owner, write.effect.item) in own_files
+    ]
 
 
 @dataclass
@@ -64,7 +77,8 @@ class RequestFiles:
 
     def __init__(self, recording: Recording) -> None:
         histories = defaultdict[str, _FileHistory](_FileHistory)
-        for change in recording.effects:
+        changes = drop_compaction(recording.effects)
+        for change in changes:
             if is_followed_file(change.effect) and change.owner != RELAY:
                 histories[change.effect.item].apply(change)
         self.left_paths = {path for path, history in histories.items() if history.content}
@@ -75,7 +89,8 @@ class RequestFiles:
 
         # A child process, or the rename of a whole folder, also moves files away without a record of each.
         has_unseen_work = not all(effect.kind.is_seen for _owner, effect in recording.effects)
-        if has_unseen_work or self.older_removals:
+        has_removed_unknown_path = bool(self.older_removals) or len(changes) < len(recording.effects)
+        if has_unseen_work or has_removed_unknown_path:
             self.consumed.clear()
 
 

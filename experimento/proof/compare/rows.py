@@ -5,7 +5,7 @@ after which the database counts more rows.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from celery_accounting.effects.record import Action, Effect
 from experimento.proof.compare.row_history import Execution, RequestRows, RowHistory, describe_new_row
@@ -106,13 +106,15 @@ class RowComparison:
         """Return whether a site's count varies only because its table grows, so that the values of its rows decide."""
         if any(unread_site == site for unread_site, _table in self._unread):
             return False
-        tables = {row.table for row in _list_touched_rows(self._rows, site)}
-        is_rebuild = bool(tables) and all(map(self._is_rebuilt, tables))
+        tables = {row.table for row in _list_touched_rows(self._usual_rows[-1], site)}
+        is_rebuild = bool(tables) and all(map(self._has_one_set_of_rows, tables))
         return is_rebuild or self._is_full_sweep(site)
 
-    def _is_rebuilt(self, table: str) -> bool:
-        """Return whether this request, like every baseline, emptied a table and filled it once."""
-        return all(rows.turnovers[table].is_rebuild for rows in (self._rows, *self._usual_rows))
+    def _has_one_set_of_rows(self, table: str) -> bool:
+        """Return whether every baseline empties a table and fills it, and this request has filled it once or never."""
+        turnover = self._rows.turnovers[table]
+        is_usually_rebuilt = all(baseline.turnovers[table].is_rebuild for baseline in self._usual_rows)
+        return is_usually_rebuilt and (turnover.is_rebuild or turnover.most_new_rows == 0)
 
     def _is_full_sweep(self, site: Site) -> bool:
         """Return whether a site updated the request's own rows and all those that it updated in the baselines."""
@@ -134,7 +136,7 @@ class RowComparison:
         added = self._counts[table].added
         usual = [counts[table].added for counts in self._usual_counts]
         usual_total = max(counts.total() for counts in usual)
-        is_growing_rebuild = self._is_rebuilt(table) and len({counts.total() for counts in usual}) > 1
+        is_growing_rebuild = self._has_one_set_of_rows(table) and len({counts.total() for counts in usual}) > 1
         if added.total() <= usual_total or is_growing_rebuild:
             return
         for site in self._select_grown_sites(added, usual):
@@ -167,6 +169,7 @@ class RowComparison:
         is_steady = len({counts.old_rows_removed for counts in usual}) == 1
         for site in self._select_grown_sites(actual.removed, [counts.removed for counts in usual]):
             rows = [row for row in self._rows.histories if row.table == table and self._is_extra(row.removal, site)]
+            rows = [row for row in rows if (lacks_own_rows if row.addition else lacks_old_rows)]
             if not rows:
                 continue
             if any(row.addition for row in rows) or (is_steady and self._repeated_sites[site]):

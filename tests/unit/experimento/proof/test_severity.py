@@ -32,6 +32,8 @@ TRACKING = insert("runs", "c", line=5)._replace(is_in_receiver=True)
 PUBLICATION = call("publish", "next", line=6)
 STARTED = update("jobs", "state", 0, 5, line=7)._replace(action=Action.SET)
 DONE = update("jobs", "state", 5, 9, line=8)._replace(action=Action.SET)
+STARTED_KEY = call("redis", "SET state", Action.SET, line=7, values={"": ["started"]})
+DONE_KEY = call("redis", "SET state", Action.SET, line=8, values={"": ["done"]})
 FIRST_TRY, SECOND_TRY = (update("jobs", "tries", number, number + 1, line=12) for number in (0, 1))
 FIRST_SALE, SECOND_SALE = (update("jobs", "sold", number, number + 1, line=12) for number in (0, 1))
 
@@ -179,7 +181,7 @@ def test_every_fault_is_tried_around_a_payment_and_without_recorded_effects():
         ([MAIL, TRACKING], [MAIL], Trial.TASK_ERROR, "", "low bookkeeping"),
         ([FIRST_TRY, MAIL], [FIRST_TRY, SECOND_TRY, MAIL], Trial.DEPLOY, "", "low bookkeeping"),
         ([FIRST_SALE, MAIL], [FIRST_SALE, SECOND_SALE, MAIL], Trial.DEPLOY, "", "high repeat"),
-        ([STARTED, DONE], [DONE], Trial.DEPLOY, "", "low replaced"),
+        ([STARTED_KEY, DONE_KEY], [DONE_KEY], Trial.DEPLOY, "", "low replaced"),
         ([STARTED, DONE], [STARTED], Trial.DEPLOY, "", "high loss"),
     ],
 )
