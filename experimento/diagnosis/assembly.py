@@ -38,6 +38,7 @@ def add_usual_effects(
         unmatched=(*report.unmatched, *check_column_names(usual)),
         bookkeeping=tuple(usual.bookkeeping),
         hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
+        equal_calls=tuple(usual.list_equal_calls()),
     )
 
 

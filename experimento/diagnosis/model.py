@@ -110,6 +110,7 @@ class DiagnosisReport:
     with_errors: bool = False  # its proof was asked to make effects fail
     is_errors_only: bool = False  # made with `--errors` or `--overlaps`, and without `--prove`
     hanging_calls: tuple[RequestEffect, ...] = ()  # the calls with no timeout, in tasks with no time limit
+    equal_calls: tuple[RequestEffect, ...] = ()  # those that copies of one task repeat without any fault
     replay_of: str = ""  # after `--replay`, the folder of the proof, relative to this diagnosis's
     proved_at: float = 0.0  # and the time of that proof
     is_high_only: bool = False  # made with `--severity high`

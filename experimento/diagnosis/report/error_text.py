@@ -217,8 +217,8 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
     for note, exceptions in _collect_losing_exceptions(report.error_rows).items():
         advice = _('reintente {errors}; con `[app] lost_work = "high"`, esto es un hallazgo', errors=exceptions)
         lines_by_note[note].insert(0, advice)
-    for call in report.hanging_calls:
-        lines_by_note[describe_hanging_call()].append(_format_line(call))
+    for call, note in list_call_notes(report):
+        lines_by_note[note].append(_format_line(call))
     for note, lines in lines_by_note.items():
         distinct = list(dict.fromkeys(lines))
         if is_brief and len(distinct) > _BRIEF_LINES:
@@ -266,8 +266,16 @@ def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
         yield Fact.of("undecided_errors", effect=line, faults=name_faults(points), why=why)
 
 
-def describe_hanging_call() -> str:
-    return _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea si usa prefork")
+def list_call_notes(report: DiagnosisReport) -> Iterator[tuple[RequestEffect, str]]:
+    """Yield each call that deserves a note even without a fault, with that note."""
+    for call in report.equal_calls:
+        yield (
+            call,
+            _("sin ningún fallo, dos copias de `{task}` hacen lo mismo: publíquela una sola vez", task=call.task),
+        )
+    hanging = _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea si usa prefork")
+    for call in report.hanging_calls:
+        yield call, hanging
 
 
 def name_faults(points: Iterable[CrashPoint]) -> str:

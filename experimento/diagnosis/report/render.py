@@ -339,9 +339,7 @@ def render_junit(report: DiagnosisReport) -> str:
         cases.append(junit.Case(entry.title, "failure" if verdict.counts else "skipped", entry.label, details))
     cases += [junit.Case(note, "skipped", note) for note in _list_notes(report)]
     cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report)]
-    cases += [
-        junit.Case(f"{format_effect(call)}: {error_text.describe_hanging_call()}") for call in report.hanging_calls
-    ]
+    cases += [junit.Case(f"{format_effect(call)}: {note}") for call, note in error_text.list_call_notes(report)]
     if not any(case.result for case in cases):
         is_met = choose_exit_code(report) is Exit.MET
         cases.append(junit.Case(format_headline(report), None if is_met else "skipped"))

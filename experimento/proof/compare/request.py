@@ -11,7 +11,15 @@ from experimento.proof.compare.ticks import TickRoutine
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Crash, Observation
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-from experimento.proof.model.recording import WEB, OwnedEffect, Owner, Recording, is_cache, list_effects, list_row_changes
+from experimento.proof.model.recording import (
+    WEB,
+    OwnedEffect,
+    Owner,
+    Recording,
+    is_cache,
+    list_effects,
+    list_row_changes,
+)
 
 
 class ObservedRequest:
@@ -69,10 +77,13 @@ class ObservedRequest:
         )
 
     def list_taken_over(self) -> set[str]:
-        """Return the names of its tasks whose work other tasks did, or may have done. A relay's copy is another."""
+        """Return the names of its tasks whose work other tasks did, or may have done.
+
+        A relay's copy is another task. So is a copy that usually makes the same calls.
+        """
         if self.observation.includes_relayed and self.observation.has_id:
-            return ObservedRequest(self.usual, replace(self.observation, includes_relayed=False)).share.taken_over
-        return self.share.taken_over
+            return ObservedRequest(self.usual, replace(self.observation, includes_relayed=False)).list_taken_over()
+        return self.share.taken_over.union(*(copies.task_names for copies in self.usual.copies))
 
     def count_extra_runs(self, crash: Crash) -> Counter[str]:
         """Count, by name, how much more often than usual the body of each task began."""
@@ -97,6 +108,9 @@ class ObservedRequest:
             disrupted.update(self.usual.runs - self._count_bodies(crash))
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
         differences = self.usual.reference.compare(recording, disrupted=disrupted, excused=excused)
+        if one_copy := self.usual.with_one_copy:
+            from_one_copy = one_copy.reference.compare(recording, disrupted=disrupted, excused=excused)
+            differences = _join_differences(from_one_copy, from_all_copies=differences)
         if routine := self._routine:
             differences = [effect for effect in differences if not routine.explains(effect, recording.effects)]
         return list(map(self._explain_if_shared, differences))
@@ -121,3 +135,14 @@ class ObservedRequest:
             elif actor.party.is_request and not is_cache(operation):
                 unended[key] = OwnedEffect(actor.owner, operation.effects[0])
         return list(unended.values())
+
+
+def _join_differences(
+    from_one_copy: Sequence[EffectDifference], from_all_copies: Sequence[EffectDifference]
+) -> list[EffectDifference]:
+    """Return the differences of a request that owes the work of one copy of a task, and may do that of all."""
+    losses = [difference for difference in from_one_copy if difference.deviation is Deviation.MISSING]
+    repeats = [difference for difference in from_all_copies if difference.deviation is Deviation.REPEATED]
+    doubted_lines = {difference.where for difference in from_one_copy if not difference.deviation.is_harm}
+    doubts = [difference for difference in from_all_copies if not difference.deviation.is_harm]
+    return [*losses, *repeats, *(doubt for doubt in doubts if doubt.where in doubted_lines)]

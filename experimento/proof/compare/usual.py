@@ -10,6 +10,7 @@ from experimento.proof.compare.actors import WebProfile
 from experimento.proof.compare.bookkeeping import find_bookkeeping, find_payments
 from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.comparison import Reference
+from experimento.proof.compare.copies import Copies
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
@@ -136,6 +137,23 @@ class UsualRequest:
     def reference(self) -> Reference:
         recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
         return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
+
+    @cached_property
+    def copies(self) -> list[Copies]:
+        return [Copies(baseline.observation) for baseline in self.baselines]
+
+    @cached_property
+    def with_one_copy(self) -> "UsualRequest | None":
+        """The request as it would be without the copies of a task that make equal calls; None if it has none."""
+        if not any(copies.equal_calls for copies in self.copies):
+            return None
+        pairs = zip(self.baselines, self.copies, strict=True)
+        return replace(self, baselines=[replace(usual, observation=copies.keep_one_copy()) for usual, copies in pairs])
+
+    def list_equal_calls(self) -> list[RequestEffect]:
+        """Return the mails and calls that copies of a task repeat without a fault, unless a service ignores that."""
+        calls = [call for copies in self.copies for call in copies.equal_calls]
+        return self.describe_effects(call for call in calls if call.effect.action is Action.ADD)
 
     @cached_property
     def patterns(self) -> Patterns:
