@@ -13,6 +13,7 @@ from comun.text import clean
 from experimento.causes.trials import Trial
 from experimento.output.terminal import echo
 from experimento.proof.inject.injector import has_background_process
+from experimento.proof.judge.continuation import DatedClaim
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.follower import Follower
@@ -89,6 +90,21 @@ def describe_countdowns(seconds_by_task: Mapping[str, float]) -> Iterator[str]:
                 task=clean(task, 200),
                 time=spoken(round(seconds)),
             )
+
+
+def warn_of_claim(claim: DatedClaim, points: Sequence[CrashPoint]) -> None:
+    """Say how long the proof may have to wait for a claim, and how to avoid that."""
+    if fault_count := sum(map(claim.may_be_left_by, points)):
+        message = _(
+            "Los últimos fallos ({n}) pueden dejar tomada la reserva `{name}` ({where}). Tras cada uno que la deje se "
+            "esperará {time}: hasta {total} más de lo estimado. Para evitarlo, libérela en `prepare`.",
+            n=count(fault_count),
+            name=clean(claim.write.name, 120),
+            where=clean(claim.write.effect.own_line or claim.write.effect.where, 200),
+            time=spoken(claim.seconds),
+            total=spoken(fault_count * claim.seconds),
+        )
+        echo(message)
 
 
 def describe_plan(points: Sequence[CrashPoint], seconds: float, shared: Collection[CrashPoint] = ()) -> str:

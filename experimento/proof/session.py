@@ -11,11 +11,12 @@ from experimento.processes.instance import Instance
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
-from experimento.proof.estimate import Forecast, describe_countdowns
+from experimento.proof.estimate import Forecast, describe_countdowns, warn_of_claim
 from experimento.proof.inject.crasher import CrashContext
 from experimento.proof.inject.next_tick import record_idle_tick
 from experimento.proof.inject.pauses import PauseControl
 from experimento.proof.inject.task_crasher import ResponseWaits
+from experimento.proof.judge.continuation import find_dated_claim
 from experimento.proof.model.points import BASELINE
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.follower import CrashPlan, Follower
@@ -196,6 +197,10 @@ class ProofSession:
             shared_deploys = plan_shared_deploys(self._results.points, usual, self._follower.list_workers())
         stand_ins_first = sorted(self._results.points, key=lambda point: point in shared_deploys)
         points = order_crashes(stand_ins_first, watcher.usual_probe.operations if watcher else ())
+        interval = self._system.tables.put.every
+        if usual and interval and (claim := find_dated_claim(usual, interval)):
+            points = sorted(points, key=claim.may_be_left_by)
+            warn_of_claim(claim, points)
         context = CrashContext(
             self._follower,
             self._restarter,

@@ -125,13 +125,16 @@ class TrialLoop:
 
     @contextmanager
     def _time_trial(self, point: CrashPoint, forecast: Forecast) -> Iterator[None]:
-        """Tell the forecast how long a trial takes, without the wait that no later trial repeats."""
-        relays = self._context.relays
+        """Tell the forecast how long a trial takes, without the waits for a first relay and for a claim."""
+
+        def measure_waits() -> float:
+            return self._context.relays.wasted_seconds + self._follower.claim_seconds
+
         began = time.monotonic()
-        wasted_before = relays.wasted_seconds
+        earlier_waits = measure_waits()
         yield
-        wasted = relays.wasted_seconds - wasted_before
-        forecast.record(point, time.monotonic() - began - wasted)
+        own_waits = measure_waits() - earlier_waits
+        forecast.record(point, time.monotonic() - began - own_waits)
 
     def _recover(self, point: CrashPoint, remaining: Sequence[CrashPoint]) -> bool:
         """Restart the workers if an error, or a trial ahead of their crashes, broke them. Return whether that helped.

@@ -1,6 +1,6 @@
 """Learn from the baselines what a request's work looks like, so that it is recognised whoever does it."""
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import NamedTuple
@@ -220,6 +220,11 @@ class Patterns:
             self.row_owners.setdefault(example.change.table, pattern.site.owner)
         if example.effect.kind is EffectKind.PUBLISH and not pattern.has_own_items:
             self.has_anonymous_task = True
+
+    @property
+    def has_progress(self) -> bool:
+        """Whether a request's work shows in rows of its own, as when it marks a mail as sent."""
+        return any(pattern.is_progress for patterns in self._by_target.values() for pattern in patterns)
 
     def list_on_target(self, piece: Piece) -> Sequence[Pattern]:
         return self._by_target.get(piece.target, ())

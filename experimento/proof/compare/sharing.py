@@ -19,7 +19,7 @@ from fractions import Fraction
 from itertools import groupby
 from typing import NamedTuple
 
-from celery_accounting.effects.record import Action, Effect, EffectKind
+from celery_accounting.effects.record import Effect, EffectKind
 from experimento.proof.compare.actors import Actor, Party
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.patterns import OwnRows, Pattern, Patterns, Piece, RowValues, split_effect
@@ -36,6 +36,10 @@ class Act(NamedTuple):
     is_after_crash: bool = True
     is_in_failed_run: bool = False  # an injected error may have made its run repeat work
 
+    @property
+    def is_in_faulty_run(self) -> bool:
+        return self.is_in_failed_run or not self.is_after_crash
+
 
 class Share(NamedTuple):
     """A request's part of everything that happened."""
@@ -45,6 +49,7 @@ class Share(NamedTuple):
     taken_over: set[str]  # the names of its tasks whose work others did, or may have done
     helpers: set[str]  # the jobs that did
     is_mixed: bool  # some task is known to have worked for a request that did not start it
+    has_fault_in_other_work: bool  # the run that had the fault also worked for another request
     rows: set[str]  # the rows that it added, and the prepared ones that it took
     swept_rows: set[str]  # the rows, of any request, that work in the background advanced or released
     is_failed_by_sweeper: bool  # such work made the last change of one of its rows, and stored `failed`
@@ -136,7 +141,7 @@ class Attribution:
     def __init__(
         self, patterns: Patterns, acts: Iterable[Act], earlier_rows: Collection[str] = (), *, has_overlap: bool = False
     ) -> None:
-        """`earlier_rows` are earlier trials'. With `has_overlap`, the rows that seem its own may be another client's."""
+        """`earlier_rows` are earlier trials'. With `has_overlap`, its own rows may really be another client's."""
         self._patterns = patterns
         self._earlier_rows = earlier_rows
         self._rows = OwnRows(patterns.prepared_tables, earlier_rows)
@@ -165,6 +170,7 @@ class Attribution:
         doubts = [pattern for pattern in self._list_doubts(failure_marks) if pattern.site in compared]
         moved = [entry for entry in self._entries if _has_changed_hands(entry)]
         adopted = [entry for entry in moved if not entry.act.actor.party.is_request]
+        given_away = [entry for entry in moved if entry.act.actor.party.is_request]
         replaced = doubts + [entry.pattern for entry in adopted if entry.pattern]
         swept = [
             entry for job in self._jobs if job.party is Party.BACKGROUND for entry in job.progress if entry.is_task_work
@@ -176,6 +182,7 @@ class Attribution:
             taken_over={pattern.site.owner for pattern in replaced if isinstance(pattern.site.owner, str)},
             helpers={entry.act.actor.job for entry in adopted},
             is_mixed=any(entry.is_task_work for entry in moved),
+            has_fault_in_other_work=any(entry.act.is_in_faulty_run for entry in given_away),
             rows=self._rows.ids,
             swept_rows={entry.piece.change.row for entry in swept if entry.piece.change},
             is_failed_by_sweeper=bool(failure_marks),

@@ -15,7 +15,7 @@ from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Fact
 from experimento.processes.restarter import Restarter
-from experimento.proof.inject.next_tick import has_backlog
+from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.pauses import PauseControl
 from experimento.proof.judge.continuation import choose_claim_wait
 from experimento.proof.judge.uncrashed import UncrashedRequest, blame_on_proof
@@ -25,6 +25,7 @@ from experimento.proof.model.points import CrashPoint, has_missing
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.follower import MAX_HARMED, Follower
+from experimento.proof.observe.leftovers import Mix
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.relays import RelaySearch
 from experimento.proof.observe.sending import LockedOut, Missed
@@ -150,17 +151,26 @@ class Crasher(ABC):
         evidence = replace(evidence, expired_keys=clock.read_expired_keys(), kept_keys=clock.read_kept_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
-        is_mixed = False
-        if evidence.next_tick and self._follower.watcher:  # the work of other rows would look like a repeat
-            is_mixed = self._follower.watcher.repeats_unfinished_request(probe)
-            may_be_chance |= is_mixed or has_backlog(self._follower.watcher, probe)
-        if may_be_chance and tries.repeats < _MAX_REPEATS:
+        mix = self._find_mix(evidence)
+        if (may_be_chance or mix is not Mix.NONE) and tries.repeats < _MAX_REPEATS:
             tries.repeats += 1
             return None
-        if is_mixed:
+        is_inconclusive = mix is Mix.AT_FAULT and not judge_trial(evidence, self._follower.usual).diagnoses
+        if is_inconclusive or mix is Mix.INSEPARABLE:
             why = _("cada tic retoma el trabajo que dejó un fallo anterior. Haga que `prepare` retire las filas viejas")
             return Evidence(Crash(point), why=why, seconds=evidence.seconds)
         return self._check_later_requests(evidence, probe, collect_evidence, tries)
+
+    def _find_mix(self, evidence: Evidence) -> Mix:
+        """Return whether a trial did work that earlier ones had left, and remember what it leaves itself."""
+        watcher = self._follower.watcher
+        if not (watcher and evidence.observation):
+            return Mix.NONE
+        analysis = self._follower.analyze(evidence)
+        request = ObservedRequest(watcher.usual, evidence.observation)
+        mix = watcher.leftovers.find_mix(analysis, request)
+        watcher.leftovers.note_trial(analysis, request)
+        return mix
 
     def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:
         """Let a request that missed its crash end, and keep what became of it."""
@@ -237,6 +247,7 @@ class Crasher(ABC):
 
     def _check_next_request(self, probe: Probe, evidence: Evidence) -> list[UncrashedRequest]:
         """Return the requests that fail after a crash. A wait that was skipped may yet see a lock or a claim expire."""
+        self._follower.time_limits.note_claims(probe.operations)
         failed = self._follower.check_next_request()
         tick_wait = 0.0
         if failed and evidence.next_tick:

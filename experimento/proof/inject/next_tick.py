@@ -10,7 +10,7 @@ from experimento.journal.tasks import SECOND
 from experimento.proof.compare.claims import Claims, name_key
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.inject.pauses import PauseControl
-from experimento.proof.judge.continuation import Remainder, find_remainder, has_extra_rows
+from experimento.proof.judge.continuation import Remainder, find_remainder
 from experimento.proof.model.evidence import Crash
 from experimento.proof.model.points import Deviation
 from experimento.proof.model.row import NextTick, StaleLock
@@ -54,8 +54,6 @@ def send_next_tick(
         if locks:
             _skip_wait(control, probe, after_tick.longest_expiry, locks)
         has_ended = _follow_tick(probe, has_settled)
-    if observe_remainder().has_work:
-        watcher.note_unfinished_request(probe)
     stale = dict.fromkeys(StaleLock(name_key(lock), lock.expiry, lock.where) for lock in locks)
     return NextTick(watcher.usual.first_task, interval, tuple(stale), has_ended, follows_repeat)
 
@@ -69,10 +67,6 @@ def tick_after_sweep(
         return tick
     _skip_wait(control, probe, tick.interval)
     return replace(tick, has_ended=_follow_tick(probe, has_settled))
-
-
-def has_backlog(watcher: EffectWatcher, probe: Probe) -> bool:
-    return has_extra_rows(probe.observe(), watcher.usual)
 
 
 def _follow_tick(probe: Probe, has_settled: Callable[[], bool]) -> bool:

@@ -170,12 +170,15 @@ class TaskCrasher(TaskHolder):
             return self._discount_witnesses(crash, probe, wait_for_state(probe, crash, due_deliveries))
 
         evidence = Evidence(crash, probe.id, read_state(), tolerated_hold=self._context.tolerated_hold, next_tick=tick)
+        evidence = replace(evidence, is_looping=probe.is_looping)
         watcher = self._follower.watcher
         if watcher is None:
             return evidence
         evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=False))
         analysis = self._follower.analyze(evidence)
-        if (analysis.missing and watcher.has_sweeper) or (may_be_relayed(analysis) and not tick):
+        may_be_swept = bool(analysis.missing) and watcher.has_sweeper
+        has_waited_enough = tick is not None or evidence.is_looping
+        if may_be_swept or (may_be_relayed(analysis) and not has_waited_enough):
             self._context.relays.wait(self._follower, watcher, probe, evidence)
             watcher.wait_for_tasks(probe)
             evidence = replace(evidence, observation=watcher.observe(probe, with_relayed=True))

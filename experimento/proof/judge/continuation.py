@@ -2,17 +2,17 @@
 
 import math
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import Effect, EffectKind
+from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.effects import STALE_LOCK
 from experimento.causes.model import Fact
-from experimento.proof.compare.claims import Claims, is_stored, list_column_writes, list_places, name_key
+from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes, list_places, name_key
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import ORDINARY_DELAY, find_task_occasion
@@ -20,7 +20,7 @@ from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.names import Guess
-from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.points import CrashPoint, EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import StaleLock
 from experimento.proof.model.severity import Occasion
@@ -161,21 +161,6 @@ def find_remainder(observation: Observation, missing: Sequence[EffectDifference]
     return Remainder(locks, has_work=bool(missing))
 
 
-def has_extra_rows(observation: Observation, usual: UsualRequest) -> bool:
-    """Return whether a request's ticks changed more earlier rows than usual, as when an old claim has run out."""
-    usual_counts = _count_earlier_rows(usual.last.observation)
-    counts = _count_earlier_rows(observation)
-    return any(counts[table] > usual_counts[table] for table in usual_counts)
-
-
-def _count_earlier_rows(observation: Observation) -> Counter[str]:
-    """Count, by table, the rows that the ticks changed and did not add."""
-    changes = [change for effect in observation.list_tick_effects() for change in effect.changes or ()]
-    added = {change.row for change in changes if change.before is None}
-    tables = {change.row: change.table for change in changes if change.row not in added}
-    return Counter(tables.values())
-
-
 def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
     """Return whether the next tick met a claim that the real one, an interval later, may find too old.
 
@@ -209,7 +194,63 @@ def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
 def choose_claim_wait(analysis: Analysis) -> float:
     """Return the seconds after which a claim may let later requests work again; 0 if it is not worth waiting."""
     tick = analysis.evidence.next_tick
-    return tick.interval if tick and analysis.may_claim_lapse and tick.interval <= ORDINARY_DELAY else 0.0
+    if not (tick and analysis.may_claim_lapse):
+        return 0.0
+    return _limit_claim_wait(Claims(analysis.own_effects).standing, tick.interval)
+
+
+def _limit_claim_wait(claim: Iterable[Write], interval: float) -> float:
+    """Return the seconds of a claim's lease if they are known, and otherwise one interval; 0 if that is too long."""
+    leases = [write.lease for write in claim if write.lease is not None]
+    seconds = max(leases) if leases and all(leases) else interval
+    return seconds if seconds <= min(interval, ORDINARY_DELAY) else 0.0
+
+
+class DatedClaim(NamedTuple):
+    """A claim on a whole periodic task, such as `SET state = 'running', since = now`. Only real time ends it."""
+
+    write: Write  # its time
+    seconds: float  # how long the proof waits after a fault that leaves it
+    held_sites: frozenset[str]  # the effects after it, up to its release
+
+    def may_be_left_by(self, point: CrashPoint) -> bool:
+        if point.rival or not point.effect:
+            return False
+        is_taken_unnoticed = point.effect.site == self.write.effect.site and point.lets_effect_happen
+        return is_taken_unnoticed or point.effect.site in self.held_sites
+
+
+def find_dated_claim(usual: UsualRequest, interval: float) -> DatedClaim | None:
+    """Return the claim for which the proof would wait, if the baselines show one on a row that all ticks share."""
+    effects = usual.last.observation.list_tick_effects()
+    claims = Claims(effects)
+    shared_rows = {write.place.record for write in Claims(usual.baselines[0].observation.list_tick_effects()).writes}
+    idle_sites = {owned.effect.site for owned in usual.idle_tick.recording.effects} if usual.idle_tick else set()
+    for position, effect in enumerate(effects):
+        taken = Claims([effect])
+        times = taken.leases or taken.list_claim_stamps(claims)
+        times = [write for write in times if write.place.record in shared_rows or effect.site in idle_sites]
+        releases = [later for later in effects[position + 1 :] if list_places(later) & list_places(effect)]
+        if times and releases and (seconds := _limit_claim_wait(times, interval)):
+            held = effects[position + 1 : effects.index(releases[-1], position + 1) + 1]
+            return DatedClaim(times[0], seconds, frozenset(later.site for later in held))
+    return None
+
+
+def measure_claims(operations: Iterable[Operation], usual: UsualRequest) -> float:
+    """Return the seconds within which the claims that a request holds may lapse; 0 if one lasts too long to wait."""
+    claims = _collect_claims(operations)
+    usual_claims = _collect_claims(usual.last.observation.operations)
+    lifetimes = [lock.expiry or math.inf for lock in claims.list_held_locks(usual_claims)]
+    lifetimes += [write.lease or ORDINARY_DELAY for write in claims.standing if write.lease is not None]
+    if not lifetimes and claims.list_claim_stamps(usual_claims):
+        return ORDINARY_DELAY
+    longest = max(lifetimes, default=0.0)
+    return longest if longest <= ORDINARY_DELAY else 0.0
+
+
+def _collect_claims(operations: Iterable[Operation]) -> Claims:
+    return Claims(list_effects(operation for operation in operations if operation.has_ended))
 
 
 def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
@@ -262,8 +303,7 @@ def list_held_locks(analysis: Analysis) -> list[Effect]:
     observation = analysis.evidence.observation
     if not (observation and analysis.baselines):
         return []
-    claims = Claims(list_effects(operation for operation in observation.operations if operation.has_ended))
-    locks = claims.list_held_locks(Claims(analysis.usual_own_effects))
+    locks = _collect_claims(observation.operations).list_held_locks(Claims(analysis.usual_own_effects))
     return [lock for lock in locks if lock in analysis.own_effects]
 
 

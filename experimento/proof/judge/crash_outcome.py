@@ -36,7 +36,7 @@ class ComparedState(RequestState):
 
     differences: Sequence[EffectDifference] | None = None  # None if the agent's recordings were not compared
     taken_over: Collection[str] = ()  # the names of the tasks whose work other tasks did, or may have done
-    is_left_to_tick: bool = False  # a tick followed, so the effects decide, and not what Celery did with the task
+    do_effects_decide: bool = False  # rather than what Celery did with the task
     repeat_mechanisms: Mapping[EffectDifference, Mechanism | None] = field(default_factory=dict)  # of its repeats
 
     def list_differences(self, *deviations: Deviation) -> list[EffectDifference]:
@@ -119,7 +119,7 @@ def has_expired_in_hold(crash: Crash, state: RequestState) -> bool:
 
 def _was_replaced(crash: Crash, state: ComparedState) -> bool:
     """Return whether the crashed task never ran again, but other tasks left none of its work undone."""
-    if state.is_left_to_tick:
+    if state.do_effects_decide:
         return True
     if not (crash.point.task in state.taken_over and _is_abandoned(crash, state.events)):
         return False

@@ -83,15 +83,18 @@ def _combine_state(analysis: Analysis) -> ComparedState:
         **vars(state),
         differences=differences,
         taken_over=analysis.taken_over,
-        is_left_to_tick=_is_left_to_tick(analysis, state),
+        do_effects_decide=_do_effects_decide(analysis, state),
         repeat_mechanisms={repeat: explain_avoidable_repeat(repeat, analysis) for repeat in repeats},
     )
 
 
-def _is_left_to_tick(analysis: Analysis, state: RequestState) -> bool:
-    """A tick marks a row and publishes its mail. If Celery drops that mail's task, its settings are still to blame."""
+def _do_effects_decide(analysis: Analysis, state: RequestState) -> bool:
+    """Return whether a tick followed the crash, or the task loops without ever doing its work.
+
+    A tick marks a row and publishes its mail. If Celery drops that mail's task, its settings are still to blame.
+    """
     if analysis.missing:
-        return analysis.evidence.was_retried_by_tick
+        return analysis.evidence.was_retried_by_tick or analysis.evidence.is_looping
     return analysis.evidence.next_tick is not None and state.effects != 0
 
 

@@ -31,10 +31,18 @@ def list_code_keys(harm: Harm, harms: Sequence[Harm], outcome: str) -> set[Hasha
 
 
 def list_lock_keys(harm: Harm) -> set[Hashable]:
-    """A lock that never expires stops its own work, the next ticks and the later requests. One fix ends all three."""
-    locks = harm.row.stale_locks if harm.row else ()
+    """Return what joins the harms of one lock that stays.
+
+    It stops its own work, the next ticks and the later requests. One fix ends all three.
+    """
     is_stopped = harm.is_loss or harm.cause is Diagnosis.STALE_LOCK
-    return {lock for lock in locks if is_stopped and not lock.expiry}
+    if not (harm.row and is_stopped):
+        return set()
+    keys: set[Hashable] = {lock for lock in harm.row.stale_locks if not lock.expiry}
+    is_stuck = harm.kind is HarmKind.STUCK or harm.mechanism is Mechanism.DEAD_LOCK_HOLDER
+    if harm.row.breaks_later_requests and (is_stuck or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS):
+        keys.add(harm.trigger)
+    return keys
 
 
 def _split_repeat(harm: Harm) -> Iterator[Harm]:

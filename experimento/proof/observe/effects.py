@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import cache
 from typing import TypeVar
 
-from celery_accounting.effects.record import Effect, EffectKind, Operation
+from celery_accounting.effects.record import Effect, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import ClockEvent
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
@@ -23,6 +23,7 @@ from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference, has_missing
 from experimento.proof.model.recording import list_effects, list_publications, select_outside_tasks
+from experimento.proof.observe.leftovers import Leftovers
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.system.reading import System
 
@@ -45,7 +46,7 @@ class EffectWatcher:
         self._is_periodic = bool(system.tables.put.every)
         self._later_tasks: set[str] = set()  # the ids of the tasks of the requests that were sent after a crash
         self._answered_rows: set[str] = set()  # the rows that the compared requests added, if they got a response
-        self._unfinished_calls: dict[str, str] = {}  # by its item, the request that made a call and stayed unfinished
+        self.leftovers = Leftovers(usual)
         # A request's tasks may do another request's work. What a periodic task leaves is done by its own next tick.
         self.may_share_work = usual.patterns.has_anonymous_task and not self._is_periodic
         self.has_sweeper = False  # something in the background was seen to do a request's work
@@ -105,20 +106,6 @@ class EffectWatcher:
         periodic = self._list_periodic_tasks(probe)
         names = {event.task: event.name for event in probe.new_events if event.task not in periodic}
         return Counter(name for name in names.values() if name in self.usual.recorded_tasks)
-
-    def note_unfinished_request(self, probe: Probe) -> None:
-        """Remember the mails and calls of a periodic task's work that stayed undone. Later ticks may repeat them."""
-        usual_calls = [_list_calls(baseline.observation) for baseline in self.usual.baselines]
-        varying_sites = {call.site for call in usual_calls[-1]}
-        constant_items = set.intersection(*({call.item for call in calls} for calls in usual_calls))
-        varying_sites -= {call.site for call in usual_calls[-1] if call.item in constant_items}
-        for call in _list_calls(probe.observe()):
-            if call.site in varying_sites:
-                self._unfinished_calls.setdefault(call.item, probe.id)
-
-    def repeats_unfinished_request(self, probe: Probe) -> bool:
-        """Return whether a request's ticks made a mail or a call that belongs to an earlier request."""
-        return any(self._unfinished_calls.get(call.item, probe.id) != probe.id for call in _list_calls(probe.observe()))
 
     def note_later_request(self, probe: Probe) -> None:
         """Keep the tasks of a request from being taken for those of the crashed request before it."""
@@ -240,7 +227,8 @@ class EffectWatcher:
         request = self._select_request(probe, with_relayed=with_relayed)
         if probe.id:
             self._answered_rows |= request.share.rows
-        self.may_share_work |= request.share.is_mixed
+        has_taken_leftovers = self._is_periodic and bool(request.earlier_rows)  # its next tick would have too
+        self.may_share_work |= request.share.is_mixed and not has_taken_leftovers
         self.has_sweeper |= not request.share.swept_rows.isdisjoint(self._answered_rows)
         return request
 
@@ -271,11 +259,6 @@ class _UnlinkedTasks:
         events.sort(key=lambda event: int(event.time))
         latest = {delivery.task: delivery for delivery in Deliveries(events)}
         return [delivery for delivery in latest.values() if delivery.end is None]
-
-
-def _list_calls(observation: Observation) -> list[Effect]:
-    effects = observation.list_tick_effects()
-    return [effect for effect in effects if effect.item and effect.kind in (EffectKind.HTTP, EffectKind.MAIL)]
 
 
 def suggests_relay(operations: Iterable[Operation]) -> bool:

@@ -7,9 +7,11 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
+from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.text import clean
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
@@ -33,6 +35,7 @@ from experimento.proof.observe.probe import CONFIRMATION, Probe, WaitListener
 from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, RateLimited, Refused, Unreachable
 from experimento.proof.observe.siblings import Siblings
+from experimento.proof.observe.time_limits import TimeLimits
 from experimento.proof.observe.trailing import TrailingWork
 from experimento.proof.planning import plan_crashes, plan_web_faults
 from experimento.system.evidence.application import ApplicationEvidence
@@ -75,7 +78,10 @@ class Follower:
         self._task_names = {hop.task for hop in system.tables.hop}
         self.postponed = PostponedTasks(system)
         no_siblings = Siblings(excluded=set(), earlier=set())
-        observer = Probe(self._sources, self._journals, no_siblings, PostponedTasks(system), on_wait)
+        self.time_limits = TimeLimits(system)
+        observer = Probe(
+            self._sources, self._journals, no_siblings, PostponedTasks(system), on_wait, time_limits=self.time_limits
+        )
         self.trailing = TrailingWork(system, observer, self._siblings, self._journals.ignore)
         self._expects_late_effects = False  # the web server may have effects after its response
         self._lateness = 0.0  # extra seconds to wait for those late effects
@@ -88,6 +94,7 @@ class Follower:
         self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
+        self.claim_seconds = 0.0  # how long the proof has waited for claims
         self.countdowns: dict[str, float] = {}  # the seconds for which every request waits, by task name
         self.watcher: EffectWatcher | None = None  # None unless the workers record effects
         self.web = ""  # the `[[process]]` that had the effects of the web request
@@ -113,13 +120,15 @@ class Follower:
     @contextmanager
     def make_probe(self) -> Iterator[Probe]:
         """Yield the probe for one request. Afterwards, keep its tasks and effects apart from the next request's."""
-        probe = Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait)
+        probe = self._create_probe()
         self._on_request()
         try:
             yield probe
             self.wait_for_late_effects(probe)
         finally:
             probe.close()
+            if self.watcher:
+                self.watcher.leftovers.forget_removed_rows(probe.operations)
             if probe.failed_runs:
                 self.handler_tasks |= {event.name for event in probe.new_events} - self._task_names
             else:
@@ -131,7 +140,15 @@ class Follower:
 
     def make_observer(self) -> closing[Probe]:
         """Return a probe that sends nothing, and from which nothing is learned."""
-        return closing(Probe(self._sources, self._journals, self._siblings, self.postponed, self._on_wait))
+        return closing(self._create_probe())
+
+    def _create_probe(self) -> Probe:
+        probe = Probe(
+            self._sources, self._journals, self._siblings, self.postponed, self._on_wait, time_limits=self.time_limits
+        )
+        if self.watcher:
+            probe.earlier_rows = frozenset(self.watcher.leftovers.rows)
+        return probe
 
     def run_request(self, send: Callable[[Probe], _T]) -> _T:
         """Call `send` with a new probe, and again after waiting out a short rate limit.
@@ -281,6 +298,7 @@ class Follower:
         """Let a claim that stops every tick grow old, since its time in a row cannot be moved."""
         self._on_wait([_("que caduque una reserva (o libérela en `prepare`)")], seconds)
         time.sleep(seconds)
+        self.claim_seconds += seconds
 
     def is_refusal_temporary(self) -> bool:
         """Wait as long as for a rate limit, and return whether a request ends well then."""
@@ -359,6 +377,7 @@ class Follower:
             self._add_missing_effects(self.watcher, request, probe)
         if request.has_ended_well:
             self.uncrashed.note_recovery()
+            self.time_limits.note_request(probe.seconds)
         return request
 
     def _compare_earlier_requests(self, watcher: EffectWatcher) -> None:
@@ -393,6 +412,7 @@ class Follower:
             declared=Declarations.from_table(app),
         )
         self.watcher = EffectWatcher(self.system, usual, requests[-1].probe)
+        self.time_limits.usual = usual
         self._expects_late_effects = any(baseline.late_sites for baseline in usual.baselines)
         self._lateness = max((delay for delay in delays.values() if delay <= longest_delay), default=0.0)
         return self.watcher
@@ -467,6 +487,13 @@ def _judge_baseline(probe: Probe) -> CrashRow:
     """Wait for the end of a request that was sent without a crash, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
     state = wait_for_state(probe)
+    if probe.is_looping:
+        why = _(
+            "«{task}» seguía atascada tras {time}, y se publicará una y otra vez hasta que se libere lo que espera",
+            task=clean(probe.trace.hops.most_common(1)[0][0], 200),
+            time=spoken(round(probe.seconds)),
+        )
+        return replace(_make_unknown_row(why, probe), request=probe.id)
     row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
     lacks_result = not probe.events or (state.effects == 0 and not probe.trace.failures)
     if lacks_result and probe.postponed_tasks:

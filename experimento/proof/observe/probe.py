@@ -1,5 +1,6 @@
 """Send one request to an application, and wait until it has settled."""
 
+import math
 import sys
 import time
 import uuid
@@ -19,11 +20,14 @@ from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.request_log import RequestLog
 from experimento.proof.observe.sending import Reply
 from experimento.proof.observe.siblings import Siblings
+from experimento.proof.observe.time_limits import TimeLimits
 from experimento.system.evidence.application import ApplicationEvidence
 
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds of silence after which the user is told what the proof waits for
+_MAX_PASSES = 2  # through a request's tasks: the first, and one after a fault
+_EVENTS_PER_TURN = 20  # at most, between two publications of a loop
 _POLL_INTERVAL = 0.02
 _DEADLINE_MARGIN = 10 * _POLL_INTERVAL  # seconds by which a relay is given up before `Probe.wait` times out
 
@@ -50,11 +54,16 @@ class Probe(RequestLog):
         siblings: Siblings,
         postponed: PostponedTasks,
         on_wait: WaitListener,
+        *,
+        time_limits: TimeLimits,
     ) -> None:
         super().__init__(sources, siblings, postponed)
         self.journals = journals
         self._on_wait = on_wait
+        self._time_limits = time_limits
         self._has_announced_wait = False
+        self.hurried_retries = 0  # each may repeat all the request's work
+        self.is_looping = False  # its tasks were still publishing each other when their time ran out
         self._answered_at = 0.0  # monotonic time
         self.sent_at = 0.0  # in epoch seconds
         self.reply: Reply | None = None
@@ -159,8 +168,8 @@ class Probe(RequestLog):
     def wait(self, condition: Callable[[], object], seconds: float | None = None, *, is_relay: bool = False) -> bool:
         """Follow the journals until a condition holds, and return whether it does.
 
-        Give up after `seconds`, or by default after too long a silence. A long wait is announced to the user, as a
-        wait for an outbox if `is_relay`.
+        Give up after `seconds`. By default, give up after too long a silence, or if the request's tasks loop.
+        A long wait is announced to the user, as a wait for an outbox if `is_relay`.
         """
         began = time.monotonic()
         while True:
@@ -171,7 +180,7 @@ class Probe(RequestLog):
             silence = min(waited, self.silence)
             if seconds is None:
                 limit = self._choose_silence_limit(silence)
-                has_timed_out = silence > limit
+                has_timed_out = silence > limit or self._has_run_out_of_time(waited)
             else:
                 limit = seconds
                 has_timed_out = waited > limit
@@ -184,6 +193,28 @@ class Probe(RequestLog):
     def follow(self, seconds: float, *, is_relay: bool = False) -> None:
         """Follow the journals for a fixed time."""
         self.wait(lambda: False, seconds, is_relay=is_relay)
+
+    def _has_run_out_of_time(self, waited: float) -> bool:
+        """Return whether the request's tasks have been busy for too long. From then on, no wait is renewed."""
+        if self.is_looping or waited <= self._system.tables.require.deadline or not self._is_republished():
+            return self.is_looping
+        may_give_up = self.was_crashed and not self.hurried_retries and bool(self.trace.events(Kind.RETRIED))
+        limit = self._time_limits.choose_limit(
+            self.operations, hurried_retries=self.hurried_retries, may_give_up=may_give_up
+        )
+        if limit - waited > _LONG_WAIT and not self.hurried_retries:  # those end long before the limit
+            self._announce_wait(math.ceil(limit), is_relay=False)
+        self.is_looping = waited > limit
+        return self.is_looping
+
+    def _is_republished(self) -> bool:
+        """Return whether a task is still being published, after more runs than a redelivery explains."""
+        usual = self._time_limits.usual
+        usual_runs = usual.runs if usual else Counter[str]()
+        runs = Counter(start.name for start in self.trace.events(Kind.STARTED))
+        frequent_tasks = {name for name, count in runs.items() if count > _MAX_PASSES * (usual_runs[name] or 1)}
+        latest_kinds = {event.kind for event in self.events[-_EVENTS_PER_TURN:] if event.name in frequent_tasks}
+        return Kind.PUBLISHED in latest_kinds
 
     def _choose_silence_limit(self, silence: float) -> float:
         """Return `[require] deadline`, extended to `[app] longest` while a worker has one of the request's tasks."""

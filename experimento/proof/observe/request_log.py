@@ -14,7 +14,7 @@ from experimento.journal.trace import Trace
 from experimento.journal.worker_records import Liveness, list_beat_processes
 from experimento.proof.judge.excuses import ALWAYS_IGNORED
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
-from experimento.proof.model.recording import mask_ignored
+from experimento.proof.model.recording import list_effects, list_row_changes, mask_ignored
 from experimento.proof.observe.clocks import ClockAligner
 from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.siblings import Siblings, has_publisher_journal
@@ -64,6 +64,7 @@ class RequestLog:
         self.next_ticks = 0  # as in `Observation`
         self.failed_runs: set[str] = set()  # the runs in which an error was injected
         self.marked_tasks: set[str] = set()  # the ids of those that its view published, if the view was made to fail
+        self.earlier_rows = frozenset[str]()  # those that earlier trials have left unfinished
 
     def mark_response(self, request_id: str) -> None:
         """Take the request's id, and mark everything recorded so far as preceding the response."""
@@ -105,6 +106,7 @@ class RequestLog:
             failed_runs=frozenset(self.failed_runs),
             marked_tasks=frozenset(self.marked_tasks),
             excluded_names=frozenset(self._siblings.excluded),
+            earlier_rows=self.earlier_rows & {change.row for change in list_row_changes(list_effects(self.operations))},
         )
 
     def close(self) -> None:

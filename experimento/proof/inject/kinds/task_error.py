@@ -73,6 +73,7 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
 
         def is_endless() -> bool:
             hurried = [event for event in self._control.read_fault_log(token) if event.kind is FaultEventKind.HURRIED]
+            probe.hurried_retries = len(hurried)
             return len(hurried) >= faults.MAX_HURRIED
 
         def has_settled() -> bool:

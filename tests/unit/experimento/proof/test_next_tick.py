@@ -8,7 +8,7 @@ from celery_accounting.effects.record import Operation
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
-from experimento.proof.judge.continuation import Remainder, choose_claim_wait
+from experimento.proof.judge.continuation import Remainder, choose_claim_wait, find_dated_claim
 from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.row import NextTick, StaleLock
@@ -139,11 +139,36 @@ def test_a_lease_breaks_later_requests_only_if_it_outlasts_the_interval(lease, i
 
 @pytest.mark.parametrize(
     ("claim", "interval", "wait"),
-    [(stamp(CLAIM, "since"), 300, 300), (stamp(CLAIM, "since"), 86_400, 0), (CLAIM, 300, 0)],
+    [
+        (stamp(CLAIM, "since"), 300, 300),
+        (stamp(CLAIM, "until", until=20), 300, 20),
+        (stamp(CLAIM, "since"), 86_400, 0),
+        (CLAIM, 300, 0),
+    ],
 )
 def test_a_blocked_proof_waits_one_short_interval_for_a_dated_claim(claim, interval, wait):
     evidence, usual = make_trial([claim, MAIL, RELEASE], [claim], next_tick=NextTick(TASK, interval))
     assert choose_claim_wait(analyze(evidence, CRASH_POLICY, usual)) == wait
+    predicted = find_dated_claim(usual, interval)
+    assert (predicted.seconds if predicted else 0) == wait
+
+
+@pytest.mark.parametrize(
+    ("effect", "fault", "may_leave_claim"),
+    [
+        (CLAIM, Fault.REFUSED, False),
+        (CLAIM, Fault.ANSWER_LOST, True),
+        (MAIL, None, True),
+        (RELEASE, Fault.REFUSED, True),
+        (PING, Fault.REFUSED, False),
+    ],
+)
+def test_the_faults_between_a_dated_claim_and_its_release_may_leave_it(effect, fault, may_leave_claim):
+    evidence, usual = make_trial([stamp(CLAIM, "since"), MAIL, RELEASE, PING], [])
+    point = replace(
+        evidence.point, effect=NextEffect(effect.kind, effect.target, effect.where, effect.site), fault=fault
+    )
+    assert find_dated_claim(usual, 300).may_be_left_by(point) is may_leave_claim
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,47 @@
+"""Decide for how long a request's tasks may keep publishing each other, before they count as stuck.
+
+A task finds a lock taken, and publishes itself again. Its journal is never silent, so silence cannot end that wait.
+"""
+
+import time
+from collections.abc import Sequence
+
+from celery_accounting.effects.record import Operation
+from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.judge.continuation import measure_claims
+from experimento.system.reading import System
+
+_SLOWDOWN = 3  # a fault may repeat all of a request's work, on a machine that it keeps busier
+_GENEROUS = 300.0  # seconds, or `[app] longest`, if nothing says what the tasks are waiting for
+
+
+class TimeLimits:
+    """What a proof has learned about the time that its requests need."""
+
+    def __init__(self, system: System) -> None:
+        app = system.tables.app
+        self._deadline = system.tables.require.deadline
+        self._task_seconds = max(self._deadline, app.longest if app else 0.0)
+        self._request_seconds = 0.0  # the longest that a request without a fault has taken
+        self._claims_lapse_at = 0.0  # on the monotonic clock
+        self.usual: UsualRequest | None = None  # None until effects are recorded
+
+    def note_request(self, seconds: float) -> None:
+        self._request_seconds = max(self._request_seconds, seconds)
+
+    def note_claims(self, operations: Sequence[Operation]) -> None:
+        """Let the later requests wait for the claims that a trial still holds, if those lapse soon."""
+        if self.usual:
+            self._claims_lapse_at = time.monotonic() + measure_claims(operations, self.usual)
+
+    def choose_limit(self, operations: Sequence[Operation], *, hurried_retries: int, may_give_up: bool) -> float:
+        """Return the seconds for a request that has had these operations so far.
+
+        With `may_give_up`, its task is using `retry`, whose limit usually ends it with a failure.
+        """
+        seconds = self._deadline + _SLOWDOWN * self._request_seconds + hurried_retries * self._task_seconds
+        if self.usual:
+            seconds += max(measure_claims(operations, self.usual), self._claims_lapse_at - time.monotonic())
+        if may_give_up or not self.usual:
+            return max(seconds, _GENEROUS, self._task_seconds)
+        return seconds
