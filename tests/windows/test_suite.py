@@ -79,7 +79,7 @@ def test_up_runs_the_experiment_restarts_a_worker_and_stops_on_ctrl_c():
 def test_closing_the_window_ends_every_process_and_stop_ends_the_next_suite():
     start_suite().close()
     wait_until(lambda: not list_pythons(), TIMEOUT)
-    assert not is_listening(5000)
+    wait_until(lambda: not is_listening(5000), TIMEOUT)  # Wine's server closes a dead process's sockets
 
     console = start_suite()
     assert ask_and_wait() in ("available", "unavailable")
@@ -93,7 +93,8 @@ def test_a_fault_of_the_receptor_runs_on_the_running_suite_and_one_of_a_process_
     start_suite()
     assert "WSL" in run("python -m experimento faults run callcenter-kill --here", Exit.UNAVAILABLE)
     fault = 'python -m experimento faults run receptor-down --here --rate 10/s --duration 20s --require "masked>=99%"'
-    assert "los clientes notan el fallo" in " ".join(run(fault, Exit.NOT_MET).split())
+    output = run(fault, Exit.NOT_MET)
+    assert "Los clientes notan el fallo" in " ".join(output.split()), output
 
 
 @pytest.mark.usefixtures("redis_server")
