@@ -288,8 +288,11 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
                     f"{side}_{rank}",
                     {key: "inf" if time is None else time for key, time in figures.items()},
                 )
-        yield "detection", "misses", detection["misses"]
-        yield "detection", "false_alarms", {**detection["false_alarms"], "at": None}
+        if detection["misses"]["ratio"] is not None:
+            yield "detection", "misses", detection["misses"]
+        alarms = detection["false_alarms"]
+        alarm_count = None if alarms["per_hour"] is None else alarms["count"]
+        yield "detection", "false_alarms", {**alarms, "count": alarm_count, "at": None}
         for number, repetition in enumerate(detection["repetitions"], 1):
             yield "repetition", str(number), {**repetition, "cause": None}
     if incidents := summary.get("incidents"):

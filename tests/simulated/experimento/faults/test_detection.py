@@ -175,6 +175,13 @@ def test_an_unobserved_repetition_is_not_dropped():
     assert list(verdicts(summary).values()) == ["inconclusive", "inconclusive", "met", "met"]
 
 
+def test_the_csv_has_no_count_of_misses_if_no_repetition_was_observed():
+    unobserved = summary_of(SimulatedMonitor(unreadable=(1, 2)).observe(2, poll=100_000), "misses==0")
+    observed = summary_of(SimulatedMonitor().observe(2, poll=100_000), "misses==0")
+    assert "detection,misses,count" not in formats.render(unobserved, "csv")
+    assert "detection,misses,count,0\n" in formats.render(observed, "csv")
+
+
 @pytest.mark.parametrize(("limit", "verdict"), [("14s", "met"), ("5s", "inconclusive"), ("1s", "not_met")])
 def test_a_slow_injection_is_inconclusive_if_the_verdict_depends_on_when_it_took_effect(limit, verdict):
     observations = SimulatedMonitor(command=10 * SECOND).observe(6, poll=100_000)
