@@ -91,7 +91,7 @@ class _Write(NamedTuple):
     key: str  # `Effect.key`
     task: str  # the writer's id; empty outside a task
     time: float  # just after the write, in epoch seconds
-    words: Sequence[str]  # the digests of the command's operands
+    words: Sequence[str]  # the digests of the words that it stores
     old_deadline: int
     new_deadline: int
 

@@ -50,6 +50,13 @@ _REPLIES_WITH_COUNT = frozenset(
 _BLIND_WRITES = frozenset(
     "SET SETEX PSETEX MSET HSET HMSET ZADD LPUSH RPUSH LTRIM XADD PFADD EXPIRE PEXPIRE EXPIREAT PEXPIREAT".split()  # noqa: SIM905
 )
+# A command → which of the operands after its key it stores.
+_CONTENT = {
+    **dict.fromkeys(("SET", "SETNX", "GETSET", "APPEND", "INCRBY", "INCRBYFLOAT"), slice(1)),  # the first
+    **dict.fromkeys(("SETEX", "PSETEX", "SETRANGE", "LSET", "LINSERT"), slice(-1, None)),  # the last
+    **dict.fromkeys(("HSET", "HMSET", "HSETNX", "HINCRBY", "HINCRBYFLOAT", "SADD", "ZINCRBY"), slice(None)),  # all
+    **dict.fromkeys(("LPUSH", "RPUSH", "LPUSHX", "RPUSHX"), slice(None)),
+}
 LOOKUPS = ("GET", "MGET", "EXISTS", "TTL", "PTTL")
 SCRIPTS = ("EVAL", "EVALSHA", "FCALL")
 _RENEWALS = ("do_reacquire", "do_extend")  # the methods of redis-py's `Lock` that give it a new expiry
@@ -77,14 +84,31 @@ def is_blind_write(command: Sequence[Any]) -> bool:
 
 
 def list_written_keys(command: Sequence[Any]) -> list[tuple[Any, Sequence[Any]]]:
-    """Return each key that a write may fill or renew, with the words that it may store there."""
+    """Return each key that a write may fill or renew, with the words that it is known to store there."""
     name = name_command(command[0])
+    arguments = command[1:]
     if "PUBLISH" in name or _ACTIONS.get(name) is Action.REMOVE:
         return []
-    key, operands = _split_key(name, command[1:])
-    keys = command[3 : 3 + int(command[2])] if name in SCRIPTS else [key]
-    only_sets_expiry = "EXPIRE" in name or name in ("PERSIST", "GETEX")
-    return [(key, () if only_sets_expiry else operands) for key in keys]
+    if name in SCRIPTS:  # script key_count key ... Only the script knows which of its arguments are content
+        key_count = int(arguments[1])
+        return [(key, ()) for key in arguments[2 : 2 + key_count]]
+    if name in ("MSET", "MSETNX"):  # key value ...
+        return [(key, [value]) for key, value in zip(arguments[::2], arguments[1::2])]
+    key, operands = _split_key(name, arguments)
+    return [(key, _select_content(name, operands))]
+
+
+def _select_content(name: str, operands: Sequence[Any]) -> Sequence[Any]:
+    """Return the operands that a command stores, without its options, expiries, positions and counts.
+
+    `SET quota 0 NX EX 120` stores only `0`. If the key holds `120` later, another client has counted up to that.
+    """
+    if name == "ZADD":  # option ... score member ...
+        return list(dropwhile(_is_zadd_option, operands))
+    if name == "HSETEX":  # option ... FIELDS count field value ...
+        from_keyword = list(dropwhile(lambda word: decode_word(word).upper() != "FIELDS", operands))
+        return from_keyword[2:]
+    return operands[_CONTENT[name]] if name in _CONTENT else ()
 
 
 def has_changed(name: str, command: Sequence[Any], reply: Any) -> bool:

@@ -95,6 +95,38 @@ def test_only_the_requests_own_keys_are_removed(bench, client):
 
 
 @pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        (["SET KEY 0 NX EX 120"], "INCRBY KEY 120"),
+        (["SET KEY 0 PX 120000"], "INCRBY KEY 120000"),
+        (["SET KEY free NX"], "SET KEY NX KEEPTTL"),
+        (["SETEX KEY 120 0"], "INCRBY KEY 120"),
+        (["PSETEX KEY 120000 0"], "INCRBY KEY 120000"),
+        (["MSET KEY 0 KEY:limit 120"], "INCRBY KEY 120"),  # another key's value
+        (["MSET KEY:limit 120 KEY 0"], "INCRBY KEY 120"),
+        (["SETRANGE KEY 0 7"], "DECRBY KEY 7"),  # an offset
+        (["SET KEY 9", "DECRBY KEY 0"], "DECRBY KEY 9"),
+        (["ZADD KEY NX 1 ours", "ZADD KEY CH 1 ours"], "ZADD KEY 1 NX"),
+        (["RPUSH KEY a", "LSET KEY 0 b"], "RPUSH KEY 0"),  # an index
+        (["RPUSH KEY a", "LINSERT KEY AFTER a b"], "RPUSH KEY a"),  # a pivot
+        (["RPUSH KEY a", "LTRIM KEY 0 99"], "RPUSH KEY 99"),
+        (["RPUSH KEY a b", "LPOP KEY 1"], "RPUSH KEY 1"),  # a count
+        (["SET KEY 0", "EVAL return(1) 1 KEY 120"], "INCRBY KEY 120"),  # a script's argument
+    ],
+)
+def test_an_option_is_not_the_content_of_a_key(bench, ours, theirs):
+    """The request writes two keys alike, and another client then changes one of them."""
+    clock = make_clock(bench)
+    own_key = uuid.uuid4().hex
+    shared_key = uuid.uuid4().hex
+    lines = [line.replace("KEY", key) for key in (own_key, shared_key) for line in [*ours, "EXPIRE KEY 1200"]]
+    task, _replies = send_commands(bench, [line.split() for line in lines])
+    bench.redis.execute_command(*theirs.replace("KEY", shared_key).split())
+    skip_wait(bench, clock, task)
+    assert send_commands(bench, [["EXISTS", own_key], ["EXISTS", shared_key]])[1] == [0, 1]
+
+
+@pytest.mark.parametrize(
     ("command", "is_reported"),
     [(["HSET", "online", "a", 1], False), (["HSETNX", "online", "a", 1], True), (["HLEN", "online"], True)],
 )
