@@ -11,6 +11,8 @@ They are in the journal's folder, and count only under the opt-in and the lease 
   until the next request. So do `pause.clock.writes`, which shows who created each key in Redis,
   `pause.clock.scripted`, with the expiries that scripts have set, and `pause.clock.kept`, with the overdue keys that
   a run consulted and that were not the request's to remove.
+- `pause-rivals.request` holds the `ids` of the ticks that the suite has sent to overlap a task. They are `null` while
+  one is on its way, since the application may choose its id.
 - `pause-successors.request` holds the usual delay in seconds of each task that the request schedules for much later.
 """
 
@@ -24,7 +26,8 @@ from typing import Any, NamedTuple, TypeVar
 
 from celery_accounting.event import _StrEnum
 
-FAULT = "fault"  # these three name files, as the steps of a pause do
+FAULT = "fault"  # these four name files, as the steps of a pause do
+RIVALS = "rivals"
 SUCCESSORS = "successors"
 RERUN = "rerun"
 CLOCK = "pause.clock"

@@ -139,7 +139,7 @@ def _publish_tick(app: Any, request: Mapping[str, Any]) -> None:
     if "queue" in request:
         options["queue"] = request["queue"]
     if records_effects():
-        _begin_own_run(name)
+        _begin_own_run(name, request["id"])
     with identity.request(request["id"]), app.connection_for_write() as connection:
         producer = app.amqp.Producer(connection, auto_declare=False)
         app.tasks[name].apply_async(args, kwargs, producer=producer, **options)
@@ -165,11 +165,12 @@ def _evaluate(argument: Any) -> Any:
     return argument() if isinstance(argument, BeatLazyFunc) else argument
 
 
-def _begin_own_run(name: str) -> None:
+def _begin_own_run(name: str, task_id: str) -> None:
     """Keep this thread's effects, such as taking a lock, apart from those of the tasks that the process is running."""
-    from celery_accounting.effects.faults import clock  # noqa: PLC0415 - only if effects are recorded
+    from celery_accounting.effects.faults import clock, lineage  # noqa: PLC0415 - only if effects are recorded
     from celery_accounting.effects.runs import Run, current_run  # noqa: PLC0415
 
     run = Run(name=name)
     current_run.set(run)
     clock.find_overdue_keys(run, parent_id="")
+    lineage.adopt_tick(task_id)

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta, timezone
 from inspect import BoundArguments, signature
 from typing import Any
 
-from celery_accounting import pause
+from celery_accounting import identity, pause
 from celery_accounting.effects.faults.handlers import (
     find_publication_error,
     locate_failed_callback,
@@ -24,7 +24,7 @@ from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFa
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import Run, current_run
-from celery_accounting.faults import MAX_HURRIED, SUCCESSORS, Fault, FaultEventKind, read_json_lines
+from celery_accounting.faults import MAX_HURRIED, RIVALS, SUCCESSORS, Fault, FaultEventKind, read_json_lines
 
 _HURRIED = "hurried"  # the markers: one for each retry that was brought forward
 _ENDING = "ending"  # a run has published such a retry, and has not ended yet
@@ -32,6 +32,7 @@ _RETRIED = "retried"  # a task has published such a retry
 _EARLY_SUCCESSOR = "early"  # a task that usually schedules its next run has had one brought forward
 _RUNNING = "running"  # a task with this name and these arguments has its turn
 _MAX_ENDING = 10.0  # seconds that a retry waits for that run
+_MAX_NAMING = 10.0  # seconds that a retry waits for the suite to learn the id of its tick
 _POLL = 0.005  # seconds
 
 
@@ -54,6 +55,13 @@ def adopt_task(task_id: str) -> None:
     if tally and (active := RECORDER.read_fault()) and active.request.token == tally.token:
         active.add_marker(DESCENDANT, task_id)
         active.log(FaultEventKind.ADOPTED, RECORDER.process, detail=task_id)
+
+
+def adopt_tick(task_id: str) -> None:
+    """Follow a task that the suite has asked this worker to publish, if it is the second run of an overlap."""
+    active = RECORDER.read_fault()
+    if active and not active.request.site:  # the tick after an error must not meet that error
+        active.add_marker(DESCENDANT, task_id)
 
 
 def _send_prerun(send: Callable[..., Any], /, **signal: Any) -> Any:
@@ -96,11 +104,9 @@ def _take_turn(task: Any) -> None:
     if not active or request.is_eager or active.request.fault is Fault.TIME_LIMIT:  # a killed run would keep its turn
         return
     task_id = str(request.id)
-    turn = (task.name, RECORDER.read_digests().identify_content((request.args, request.kwargs)))
-    if not active.request.site and active.has_marker(_RUNNING, turn):
-        active.add_marker(DESCENDANT, task_id)
     if not active.covers(task_id):
         return
+    turn = (task.name, RECORDER.read_digests().identify_content((request.args, request.kwargs)))
     is_retry = any(active.has_marker(_RETRIED, (previous, task.name)) for previous in (task_id, request.parent_id))
     must_wait = is_retry or bool(active.request.site)
     limits = filter(None, (*(request.timelimit or ()), task.time_limit, task.soft_time_limit))
@@ -193,10 +199,14 @@ def _hurry_retry(
 ) -> BoundArguments | None:
     """Return the arguments of `send_task` without their delay, if a covered task is publishing itself again."""
     active = RECORDER.read_fault()
-    if not active or not active.covers(run.task) or _is_waiting(run, active):
+    if not active or _is_waiting(run, active):
         return None
     call = signature(send_task).bind(*args, **kwargs)
     if call.arguments.get("name") != run.name:
+        return None
+    if not active.covers(run.task) and _descends_from_rival(run, active):
+        active.add_marker(DESCENDANT, run.task)
+    if not active.covers(run.task):
         return None
     delay = _compute_delay(call.arguments.get("countdown"), call.arguments.get("eta"))
     has_new_id = call.arguments.get("task_id") != run.task
@@ -215,6 +225,30 @@ def _hurry_retry(
         lifetime = max(0.0, _compute_lifetime(expires) - delay)
         call.arguments["expires"] = datetime.now(timezone.utc) + timedelta(seconds=lifetime)
     return call
+
+
+def _descends_from_rival(run: Run, active: ActiveFault) -> bool:
+    """Return whether a run belongs to a tick that the suite has sent without a worker, as over HTTP.
+
+    Only an id shows that. Another client's task may have the same name and arguments.
+    """
+    task = sys.modules["celery"].current_task
+    root_id = task.request.root_id if task else None
+    own_ids = {run.task, root_id, identity.current.get()}
+    return not own_ids.isdisjoint(_wait_for_rival_ids(active))
+
+
+def _wait_for_rival_ids(active: ActiveFault) -> list[str]:
+    """Return the ids of the suite's ticks. A task may retry before the suite has the response that names it."""
+    path = pause.get_path(active.folder, RIVALS, "request")
+    deadline = time.monotonic() + _MAX_NAMING
+    while time.monotonic() < deadline and active.is_in_force():
+        requests = read_json_lines(path, dict)
+        ids: list[str] | None = requests[0]["ids"] if requests else []
+        if ids is not None:
+            return ids
+        time.sleep(_POLL)
+    return []
 
 
 def _is_usual_successor(name: str, delay: float, active: ActiveFault) -> bool:

@@ -8,8 +8,10 @@ from contextlib import ExitStack, suppress
 import pytest
 import requests
 
-from celery_accounting import delays, faults, pause
+from celery_accounting import delays, faults, identity, pause
 from celery_accounting.faults import MAX_HURRIED
+from celery_accounting.ticks import TICK
+from experimento.journal.agent_files import write_for_agent
 from tests.support import accounted
 from tests.support.effects_bench import open_bench
 from tests.support.rabbitmq import virtual_host
@@ -237,6 +239,55 @@ def test_a_held_message_is_published_again_on_request(bench, task, options):
     last_details = {event.kind: event.detail for event in accounted.events(bench.journal) if event.task == task}
     assert (last_details["received"], last_details["started"]) == ("other", "attempt 1")
     assert all(effect.kind.is_seen for record in bench.read() for effect in record.effects)
+
+
+@pytest.fixture
+def held_call(bench, task):
+    """Hold a run of `charge` as an overlap does, and return the options that send an equal task, which retries."""
+    if bench.pool == "solo":
+        pytest.skip("an overlap needs two slots")
+    site = record_effect(bench, "charge").site
+    bench.request_fault(task, "")
+    hold = {"task": task, "site": site, "occurrence": 1, "token": task}
+    pause.get_path(bench.journal, pause.EFFECT, "request").write_text(json.dumps(hold))
+    start(bench, "charge", path="/status/500", task_id=task)
+    claim = pause.get_path(bench.journal, pause.EFFECT, "claim")
+    wait_until(claim.exists, 60)
+    yield {"name": "charge", "path": "/status/500"}
+    pause.get_path(bench.journal, faults.FAULT, "request").unlink()
+    pause.get_path(bench.journal, faults.RIVALS, "request").unlink(missing_ok=True)
+    claim.unlink()
+    wait_until(lambda: count_events(bench, task, "retried"), 60)
+
+
+def name_rivals(bench, ids):
+    path = pause.get_path(bench.journal, faults.RIVALS, "request")
+    write_for_agent(path, json.dumps({"ids": ids}), bench.lease)
+
+
+def test_an_overlap_does_not_hurry_another_clients_equal_task(bench, held_call):
+    name_rivals(bench, ["a tick"])
+    other = start(bench, **held_call)
+    wait_until(lambda: count_events(bench, other, "retried"), 60)
+    assert list_kinds(bench) == []
+
+
+def test_an_overlap_hurries_the_tick_that_a_worker_publishes(bench, held_call):
+    tick = {"name": "charge", "id": uuid.uuid4().hex, "args": [bench.constants["URL"] + held_call["path"]]}
+    write_for_agent(pause.get_path(bench.journal, TICK, "request"), json.dumps(tick), bench.lease)
+    wait_until(lambda: count_events(bench, tick["id"], "retried"), 60)
+    assert list_kinds(bench) == ["hurried"]  # the retry now waits for the held run
+
+
+@pytest.mark.parametrize("options", [{"task_id": "tick"}, {"root_id": "tick"}, {"headers": {identity.HEADER: "tick"}}])
+def test_an_overlap_hurries_a_tick_that_the_suite_names_after_its_start(bench, held_call, options):
+    name_rivals(bench, None)
+    bench.calls.clear()
+    rival = start(bench, **held_call, **options)
+    wait_until(lambda: bench.calls, 60)
+    name_rivals(bench, ["tick"])
+    wait_until(lambda: count_events(bench, rival, "retried"), 60)
+    assert list_kinds(bench) == ["hurried"]
 
 
 @pytest.mark.parametrize(
