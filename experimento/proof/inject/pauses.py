@@ -5,7 +5,7 @@ import os
 import secrets
 import threading
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -119,6 +119,13 @@ class PauseControl:
         )
         self.request(faults.FAULT, **request._asdict())
         return request.token
+
+    @contextmanager
+    def naming_ticks(self, list_ids: Callable[[], Iterable[str]]) -> Iterator[None]:
+        """Wrap the start of a second run, and then tell the agents the ids of the ticks whose retries they hurry."""
+        self.request(faults.RIVALS, ids=None)
+        yield
+        self.request(faults.RIVALS, ids=sorted(list_ids()))
 
     def read_fault_log(self, token: str) -> list[faults.FaultEvent]:
         """Return what the agents have done so far about a fault."""

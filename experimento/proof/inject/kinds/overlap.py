@@ -249,10 +249,11 @@ class Overlapper(TaskHolder):
         self._check_no_failure(probe)
         probe.mark_crash()
         starts = len(probe.trace.events(Kind.STARTED))
-        if not self._publish_rival(crash, probe):
-            return False
-        if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, _SLOT_WAIT):
-            raise _make_slot_error()
+        with self._control.naming_ticks(probe.list_ticks):
+            if not self._publish_rival(crash, probe):
+                return False
+            if not probe.wait(lambda: len(probe.trace.events(Kind.STARTED)) > starts, _SLOT_WAIT):
+                raise _make_slot_error()
         return True
 
     def _publish_rival(self, crash: Crash, probe: Probe) -> bool:
