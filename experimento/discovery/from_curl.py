@@ -139,6 +139,12 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         report.missing(explain_missing_trace(observer, response.status, may_be_duplicate=may_be_duplicate))
         if is_duplicate and not likely_fields:
             report.missing(advise_choosing_fields(browser.build_system(put)))
+        report.missing(
+            _(
+                "Si ninguna petición publica su tarea, como ocurre con una periódica, use --task NOMBRE en vez de "
+                "--curl, y añada --force."
+            )
+        )
     describe_application(order, attempt, observer, draft, report)
     example = suggest_where(response.body)
     comments = {}

@@ -120,6 +120,7 @@ def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tm
         assert code == 0, output
         assert f"Se envía una vez: GET {url}/" in output
         assert "export CELERY_LOADER=celery_accounting.loader:Loader" in output
+        assert "--task NOMBRE" in output
         text = (tmp_path / "experiment.toml").read_text()
         assert read_system(tmp_path / "experiment.toml", {}.get).tables.app is None
         assert experimento(tmp_path, "init", "--curl", f"curl {url}/")[0] == 64
