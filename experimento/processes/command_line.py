@@ -15,6 +15,7 @@ from celery_accounting.credentials import find_secret_words, holds_secret
 from celery_accounting.launch import is_plain_setting
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.inputs.variables import escape_literal
+from experimento.processes.launch_folder import find_launch_folder
 from experimento.processes.machine import DENIED, LocalProcess, make_relative
 from experimento.processes.paths import PathSpeller
 
@@ -70,7 +71,9 @@ def build_start_command(
 
     With `keeps_path`, PATH is left out, because a restart copies it from the running process.
     """
-    speller = _make_speller(process, folder)
+    launch_folder = find_launch_folder(process) or folder
+    has_moved = process.cwd not in (None, launch_folder)
+    speller = replace(_make_speller(process, folder), cwd=launch_folder, has_moved=has_moved)
     environment = dict(process.environment or {})
     environment.pop(PAUSES_VARIABLE, None)  # a proof sets it, and has to be able to leave it out again
     if keeps_path:
@@ -80,7 +83,7 @@ def build_start_command(
     environment = {name: speller.spell_variable(name, value) for name, value in environment.items()}
     command = _quote_command(speller.spell_command(process.words), vault)
     lines = [
-        _build_directory_change(process, folder) + "exec env",
+        _build_directory_change(launch_folder, folder) + "exec env",
         *_list_env_arguments(environment, vault, ours),
         command + _build_redirection(process, speller),
     ]
@@ -104,9 +107,9 @@ def _quote_command(words: Sequence[str], vault: SecretStore) -> str:
     return " ".join(quoted)
 
 
-def _build_directory_change(process: LocalProcess, folder: Path) -> str:
-    """Return `cd DIRECTORY && `, or "" if the process runs in the experiment file's folder."""
-    cwd = make_relative(process.cwd or folder, folder)
+def _build_directory_change(launch_folder: Path, folder: Path) -> str:
+    """Return `cd DIRECTORY && `, or "" if the process was launched in the experiment file's folder."""
+    cwd = make_relative(launch_folder, folder)
     if cwd == ".":
         return ""
     if not cwd.startswith((".", "/")):

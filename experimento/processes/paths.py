@@ -21,6 +21,7 @@ class PathSpeller:
     root: Path  # of the checkout; a path outside it stays absolute
     cwd: Path
     search_path: str  # the PATH with which the command will run; empty if it is unknown
+    has_moved: bool = False  # the program leaves `cwd`, so a path that it opens itself has to stay absolute
 
     @classmethod
     def of(cls, folder: Path, cwd: Path | None, search_path: str) -> "PathSpeller":
@@ -37,7 +38,7 @@ class PathSpeller:
 
     def spell_variable(self, name: str, value: str) -> str:
         """Make the paths in PYTHONPATH or CELERY_ACCOUNTING_DIR relative. Other variables may need absolute paths."""
-        if name not in ("PYTHONPATH", "CELERY_ACCOUNTING_DIR"):
+        if self.has_moved or name not in ("PYTHONPATH", "CELERY_ACCOUNTING_DIR"):
             return value
         return os.pathsep.join(map(self.spell_path, value.split(os.pathsep)))
 
@@ -50,6 +51,8 @@ class PathSpeller:
             program = Path(program).name
         elif (relative := self.spell_path(program)) != program:
             program = relative if os.sep in relative else f"./{relative}"
+        if self.has_moved:
+            return [program, *arguments]
         return [program, *(option + self.spell_path(value) for option, value in map(_split_option, arguments))]
 
     def build_pattern(self, word: str, *, is_program: bool) -> str:

@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from shutil import which
 
@@ -18,6 +18,7 @@ from experimento.processes.edited_code import find_syntax_error
 from experimento.processes.erased_environment import RebuiltEnvironment, rebuild_environment
 from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
+from experimento.processes.launch_folder import explain_wrong_folder
 from experimento.processes.local import LocalInstance
 from experimento.processes.pids import names_spared_process
 from experimento.processes.redis_restart import RedisState, build_redis_start, read_redis_state
@@ -123,7 +124,11 @@ def _check_command(instance: Instance, key: str, command: str, environment: Mapp
     process = instance.process
     if not command:
         return
-    if why := find_obstacle(command, instance.system.folder, environment):
+    why = find_obstacle(command, instance.system.folder, environment)
+    if not why and key == "start" and isinstance(instance, LocalInstance) and not instance.is_managed:
+        running = replace(instance.top_as_found, environment=dict(environment))  # a title may have erased its own
+        why = explain_wrong_folder(command, instance.system.folder, running)
+    if why:
         raise SuiteError(_("«{key}» de «{name}» no puede funcionar: {why}.", key=key, name=process.name, why=why))
 
 

@@ -10,6 +10,7 @@ import psutil
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from experimento.processes.launch_folder import find_launch_folder
 from experimento.processes.machine import LocalProcess
 from experimento.supervision.protection import is_protected
 from experimento.supervision.terminals import hosts_terminal, is_editor, parse_shell_call
@@ -69,9 +70,10 @@ def starts_spared_process(process: Process) -> bool:
 def build_own_start(process: Process, top: LocalProcess) -> str:
     """Return a command that starts a process as it is running. Raises SuiteError if a title hides its command line."""
     has_title = bool(top.words) and bool(re.match(r"\[|\S+:(?: |$)", top.words[0]))
-    if has_title or not top.words or not top.cwd:
+    launch_folder = find_launch_folder(top)
+    if has_title or not top.words or not launch_folder:
         raise NamesProtectedProcess(process)
-    return f"cd {shlex.quote(str(top.cwd))} && exec {shlex.join(top.words)}"
+    return f"cd {shlex.quote(str(launch_folder))} && exec {shlex.join(top.words)}"
 
 
 def _parse_last_command(start: str) -> Sequence[str]:
