@@ -67,7 +67,6 @@ _MODULES = {
 _ROLES = {name: role for role, names in _MODULES.items() for name in names.split()}
 _ENTRY_ROLES = (Role.SERVER, Role.IMPORT, Role.WORKER)
 _FRAMEWORKS = frozenset(("celery", "celery_accounting", "django", "flask", "fastapi", "starlette", "sentry_sdk"))
-_DJANGO_WATCHER = "celery_accounting.effects.integrations.django"
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
 
 
@@ -151,15 +150,7 @@ def _is_eager(tracer: FrameType) -> bool:
 
 
 def find_outer_frame(frame: FrameType) -> FrameType | None:
-    """Return the frame that led to this one, past the functions of Django's `execute_wrapper`.
-
-    Those only pass on their caller's statement. What a wrapper does by itself keeps the wrapper's line.
-    """
-    if frame.f_code.co_name == "_execute" and get_module_name(frame) == _DJANGO_WATCHER:
-        outer = frame.f_back
-        while outer and outer.f_code.co_name != "_execute_with_wrappers":
-            outer = outer.f_back
-        return outer or frame.f_back
+    """Return the frame that led to this one."""
     return frame.f_back or _find_awaiting_frame(frame)
 
 

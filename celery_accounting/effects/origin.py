@@ -115,6 +115,7 @@ class _StackReader:
         self._stack: list[str] = []
         self._files: list[str] = []
         self._override_count = 0  # how many innermost frames only forward a call, such as `super().save()`
+        self._callback_count = 0  # how many innermost frames a watched library has called, such as an ORM's hook
         self._is_private = False
         self._is_background = False
         self._is_watched = False
@@ -192,10 +193,11 @@ class _StackReader:
                 self._scheduled[frame] = scheduler.trail
         elif role is Role.CANVAS:
             self._is_canvas = function == "apply_async"
-        elif self._stack:
-            return  # this library only called the application, which made the call
         elif role is Role.WATCHED or role is Role.COMMIT_HOOKS:
-            self._is_watched = True
+            self._is_watched = self._is_watched or not self._stack
+            self._callback_count = len(self._stack)  # a hook does not make a result backend's write an effect
+        elif len(self._stack) > self._callback_count:
+            return  # this library only called the application, which made the call
         elif role is Role.PRIVATE or (role is Role.CELERY_APP and function == "send_task"):
             self._is_private = True
         elif role is Role.CACHE and not function.startswith("_"):

@@ -6,6 +6,7 @@ from dataclasses import replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
+from experimento.diagnosis.frames import add_frames
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.report.assumptions import list_assumptions
@@ -29,7 +30,7 @@ def add_usual_effects(
     """Give a report the effects of the request without a fault, and rate its risks by that request's times."""
     if usual is None:
         return report
-    return replace(
+    described = replace(
         _note_possible_sweepers(_note_weak_baselines(report, usual), usual, deployment),
         risks=tuple(rate_after_proof(risk, deployment, usual, report.crashes) for risk in report.risks),
         effects=usual.effect_count,
@@ -39,6 +40,7 @@ def add_usual_effects(
         bookkeeping=tuple(usual.bookkeeping),
         hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
     )
+    return add_frames(described, usual)
 
 
 def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:

@@ -238,7 +238,7 @@ def test_a_rate_limiter_has_no_effects_and_flasks_cache_is_a_cache(bench, module
     assert [operation.effects[0].action for operation in operations] == actions
 
 
-def test_an_execute_wrapper_is_named_only_for_its_own_effects(bench):
+def test_a_wrapper_hides_none_of_the_applications_lines(bench):
     body = """
     with connection.execute_wrapper(forward), connection.execute_wrapper(announce):
         Group.objects.create(name="a")  # caller
@@ -246,10 +246,24 @@ def test_an_execute_wrapper_is_named_only_for_its_own_effects(bench):
     setup = """
     from shop import Group, connection, follow
     def forward(execute, sql, params, many, context):
-        return execute(sql, params, many, context)
+        return execute(sql, params, many, context)  # forward
     def announce(execute, *arguments):
         follow.delay()  # wrapper
-        return execute(*arguments)
+        return execute(*arguments)  # announce
     """
     effects = [effect for operation in bench.run_web(body, setup) for effect in operation.effects]
-    assert [read_label(bench, effect.where) for effect in effects] == ["wrapper", "caller"]
+    stacks = [[read_label(bench, line) for line in effect.stack] for effect in effects]
+    assert stacks[0][:3] == ["wrapper", "forward", "caller"]
+    assert stacks[1][:3] == ["announce", "forward", "caller"]
+
+
+def test_a_wrapper_does_not_make_a_librarys_own_write_an_effect(bench):
+    path = bench.folder / "site-packages" / "django_ratelimit" / "core.py"
+    path.parent.mkdir()
+    path.write_text("def count(model): model.objects.create(name='counter')")
+    body = """
+    with connection.execute_wrapper(lambda execute, *arguments: execute(*arguments)):
+        django_ratelimit.core.count(Group)
+    """
+    setup = "from shop import Group, connection; import django_ratelimit.core"
+    assert [effect for operation in bench.run_web(body, setup) for effect in operation.effects] == []
