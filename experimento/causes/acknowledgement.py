@@ -29,17 +29,26 @@ _TWICE_OR_LOOP = N_(
     "se repetirá sin fin."
 )
 LATE_ACK_AND_REJECT = Advice(
-    "late_ack_and_reject", N_("Active `task_acks_late` y `task_reject_on_worker_lost`."), _TWICE_OR_LOOP
+    "late_ack_and_reject",
+    N_("Active `task_acks_late` y `task_reject_on_worker_lost`."),
+    _TWICE_OR_LOOP,
+    runs_task_again=True,
 )
-LATE_ACK = Advice("late_ack", N_("Active `task_acks_late`."), _TWICE_OR_LOOP)
+LATE_ACK = Advice("late_ack", N_("Active `task_acks_late`."), _TWICE_OR_LOOP, runs_task_again=True)
 TASK_LATE_ACK = Advice(  # the task overrides the application's setting
-    "task_late_ack", N_("Quite `acks_late=False` de la tarea: anula el ajuste de la aplicación."), MAY_RUN_TWICE
+    "task_late_ack",
+    N_("Quite `acks_late=False` de la tarea: anula el ajuste de la aplicación."),
+    MAY_RUN_TWICE,
+    runs_task_again=True,
 )
-REJECT_ON_LOST = Advice("reject_on_lost", N_("Active `task_reject_on_worker_lost`."), _TWICE_OR_LOOP)
+REJECT_ON_LOST = Advice(
+    "reject_on_lost", N_("Active `task_reject_on_worker_lost`."), _TWICE_OR_LOOP, runs_task_again=True
+)
 TASK_REJECT_ON_LOST = Advice(
     "task_reject_on_lost",
     N_("Quite `reject_on_worker_lost=False` de la tarea: anula el ajuste de la aplicación."),
     _TWICE_OR_LOOP,
+    runs_task_again=True,
 )
 FIX_CRASH = Advice(
     "fix_crash",

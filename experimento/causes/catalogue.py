@@ -137,6 +137,10 @@ class Remedy(Enum):
         """The translated cost of following the advice."""
         return _(_ADVICE[self.value].price)
 
+    @property
+    def runs_task_again(self) -> bool:
+        return _ADVICE[self.value].runs_task_again
+
 
 def find_crash_cause(crash: model.CrashFacts, outcome: Outcome) -> model.Case | None:
     """Return the case of the first rule that explains the harm of a deliberate crash."""

@@ -41,6 +41,7 @@ SIGNAL_MAIN_ONLY = Advice(
         "Donde no se puede, como en Heroku, confirme tarde y devuelva a la cola las tareas de un proceso perdido."
     ),
     N_("El despliegue espera a las tareas en curso. Con la confirmación tardía, en cambio, se ejecutan dos veces."),
+    runs_task_again=True,
 )
 UPGRADE_CELERY = Advice(
     "upgrade_celery",

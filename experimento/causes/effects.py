@@ -31,6 +31,7 @@ RESUME_CLAIM = Advice(
         "o los marque como fallidos (docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+    runs_task_again=True,
 )
 CHOOSE_MAIL = Advice(
     "choose_mail",
@@ -92,6 +93,7 @@ OUTLAST_LOCK = Advice(
         "marca el trabajo como hecho, escríbala al final (docs/es/remedies.md)."
     ),
     N_("La tarea espera a que caduque el bloqueo, y puede repetir lo que ya hizo."),
+    runs_task_again=True,
 )
 SHORTEN_LOCK = Advice(
     "shorten_lock",

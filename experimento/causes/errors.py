@@ -95,6 +95,7 @@ SURFACE_ERROR = Advice(
         "con `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
     ),
     N_("El error interrumpe lo que sigue, y un reintento repite lo anterior."),
+    runs_task_again=True,
 )
 RECORD_FAILURE = Advice(
     "record_failure",
@@ -104,6 +105,7 @@ RECORD_FAILURE = Advice(
         "use `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
     ),
     N_("Alguien debe revisar los fallos guardados. Si se retoma el trabajo, un timeout puede repetir el efecto."),
+    runs_task_again=True,
 )
 RETRY_WRITE = Advice(
     "retry_write",
@@ -129,6 +131,7 @@ RELEASE_ON_FAILURE = Advice(
         "fallar, deje que otra ejecución retome el trabajo, y dé una caducidad a los bloqueos (docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+    runs_task_again=True,
 )
 NAME_OWNER = Advice(
     "name_owner",
@@ -154,6 +157,7 @@ PUBLISH_RETRY = Advice(
         "(docs/es/remedies.md)."
     ),
     N_("El reintento repite lo ya hecho, así que debe ser idempotente."),
+    runs_task_again=True,
 )
 OUTLAST_RETRIES = Advice(
     "outlast_retries",
@@ -162,6 +166,7 @@ OUTLAST_RETRIES = Advice(
         "reintentos, o quítelo (docs/es/remedies.md)."
     ),
     N_("La tarea puede ejecutarse más tarde de lo que hoy se permite."),
+    runs_task_again=True,
 )
 CONTINUE_BATCH = Advice(
     "continue_batch",
@@ -178,6 +183,7 @@ REDO_IN_SWEEPER = Advice(
         "o que lo marque como `failed` (docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+    runs_task_again=True,
 )
 MARK_LAST = Advice(
     "mark_last",
@@ -187,6 +193,7 @@ MARK_LAST = Advice(
         "(docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
+    runs_task_again=True,
 )
 RETRY_SAFELY = Advice(
     "retry_safely",
@@ -195,6 +202,7 @@ RETRY_SAFELY = Advice(
         "una clave de idempotencia. O deshaga lo hecho en `on_failure` (docs/es/remedies.md)."
     ),
     N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
+    runs_task_again=True,
 )
 RETRY_WITH_KEY = Advice(
     "retry_with_key",
@@ -204,6 +212,7 @@ RETRY_WITH_KEY = Advice(
         "del pedido. Repetir un correo cuya respuesta se perdió tiene gravedad baja (docs/es/remedies.md)."
     ),
     N_("El otro servicio debe respetar esa clave. Alguna vez, un correo llega dos veces."),
+    runs_task_again=True,
 )
 RETRY_IN_HANDLER = Advice(
     "retry_in_handler",
@@ -212,6 +221,7 @@ RETRY_IN_HANDLER = Advice(
         "`except` sin repetir lo hecho, con una clave de idempotencia, o deshágalo allí (docs/es/remedies.md)."
     ),
     RETRY_SAFELY.price,
+    runs_task_again=True,
 )
 DEFER_TO_OUTBOX = Advice(
     "defer_to_outbox",

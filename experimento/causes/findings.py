@@ -218,16 +218,28 @@ def format_evidence(finding: Finding) -> str:
     return " ".join(sentences)
 
 
+def warn_of_untried_run(tasks: str) -> str:
+    """Return the sentence that precedes a remedy which runs these tasks again."""
+    return _(
+        "Una segunda ejecución no se probó o quedó sin decidir, así que compruebe primero que no repite efectos: "
+        "{tasks}.",
+        tasks=tasks,
+    )
+
+
 def describe_finding(finding: Finding) -> dict[str, Any]:
     """Return a finding's codes and values, with `link` and the translated `text`."""
     subject = f"`{clean(finding.task, 200)}`: " if finding.task else ""
+    remedy = respell_settings(finding.remedy.text, finding.names)
+    if finding.task and finding.remedy.runs_task_again:  # only a proof tries a second run
+        remedy = f"{warn_of_untried_run(f'`{clean(finding.task, 200)}`')} {remedy}"
     return {
         **to_document(finding),
         "link": finding.diagnosis.link,
         "text": {
             "headline": f"{format_count(finding)} · {subject}{finding.diagnosis.title}",
             "evidence": format_evidence(finding),
-            "remedy": respell_settings(finding.remedy.text, finding.names),
+            "remedy": remedy,
             "price": finding.remedy.price,
         },
     }

@@ -71,6 +71,7 @@ class Advice(NamedTuple):
     code: str
     text: str
     price: str
+    runs_task_again: bool = False  # it advises late acknowledgement, requeueing or a retry
 
 
 class Case(NamedTuple):

@@ -26,6 +26,7 @@ FIX_OR_RETRY = Advice(
         "suficiente."
     ),
     MAY_RUN_TWICE,
+    runs_task_again=True,
 )
 FIX_ERROR = Advice(  # the task already retries
     "fix_error",

@@ -106,7 +106,9 @@ BROKER_RESTART = Cause(
         ),
     },
 )
-ACK_EMULATION = Advice("ack_emulation", N_("Active `ack_emulation` en `broker_transport_options`."), MAY_RUN_TWICE)
+ACK_EMULATION = Advice(
+    "ack_emulation", N_("Active `ack_emulation` en `broker_transport_options`."), MAY_RUN_TWICE, runs_task_again=True
+)
 ATOMIC_DELIVERY = Advice(
     "atomic_delivery",
     N_(

@@ -27,6 +27,7 @@ from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_cod
 from experimento.diagnosis.ranking import list_places
 from experimento.diagnosis.report.risk_text import format_proof, format_task_names
 from experimento.diagnosis.source import read_excerpts
+from experimento.diagnosis.stopped import list_stopped_processes
 from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, write_proof
 from experimento.diagnosis.unmatched import SeenEffects
 from experimento.discovery.repetition import warn_of_fixed_addresses
@@ -262,7 +263,7 @@ def _prove(
         run_proof(system, request, folder, results)
     except KeyboardInterrupt:  # the fault is already undone; the finished ones are worth keeping
         results.notes.append(Fact("interrupted"))
-    report = add_results()
+    report = replace(add_results(), stopped_processes=list_stopped_processes(system, initially_running, results))
     save_diagnosis(report, earlier, folder)
     stored = StoredProof(
         stored_proof.VERSION,
@@ -278,10 +279,7 @@ def _prove(
         has_errors=results.has_errors,
     )
     write_proof(folder, stored, report)
-    _report_processes(
-        set(under_load.list_restarted_processes(system)) - initial_processes,
-        initially_running - under_load.list_running_processes(system),
-    )
+    _report_restarts(set(under_load.list_restarted_processes(system)) - initial_processes)
     return report
 
 
@@ -336,7 +334,7 @@ def _add_sources(system: System, report: DiagnosisReport, more_places: Sequence[
     return replace(report, sources=tuple(read_excerpts(system, [*list_places(report), *more_places])))
 
 
-def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str]) -> None:
+def _report_restarts(restarted: Iterable[tuple[str, int]]) -> None:
     for name, pid in sorted(restarted):
         echo(
             _(
@@ -346,5 +344,3 @@ def _report_processes(restarted: Iterable[tuple[str, int]], dead: Iterable[str])
                 pid=pid,
             )
         )
-    for name in sorted(dead):
-        echo(_("«{name}» ya no está en marcha: revise su registro y arránquelo de nuevo.", name=name))

@@ -85,6 +85,15 @@ class Acceptance:
 
 
 @dataclass(frozen=True, slots=True)
+class StoppedProcess:
+    """A `[[process]]` that ran before a proof, and not after it."""
+
+    name: str
+    why: str  # empty if it is unknown
+    start: str  # as the experiment file spells it, without secrets; empty if a supervisor starts it
+
+
+@dataclass(frozen=True, slots=True)
 class DiagnosisReport:
     """One run of `diagnose`."""
 
@@ -121,6 +130,7 @@ class DiagnosisReport:
     entry_point: str = ""  # a checksum of the route, task or command of `[put]`; empty in earlier releases
     has_unsafe_agent: bool = False  # a worker's agent is too old to remove keys from Redis safely
     suite_version: str = ""  # of the suite whose rules judged it; empty in earlier releases
+    stopped_processes: tuple[StoppedProcess, ...] = ()
 
     @property
     def with_crashes(self) -> bool:
@@ -206,6 +216,10 @@ class RiskState(Enum):
     PREDICTED = "predicted"  # `--prove` was not used
     NOT_SEEN = "not_seen"  # its fault ran, and every request is accounted for
 
+    @property
+    def is_seen(self) -> bool:
+        return self in (RiskState.DEMONSTRATED, RiskState.OBSERVED)
+
 
 @dataclass(frozen=True, slots=True)
 class RiskVerdict:
@@ -277,7 +291,7 @@ def choose_exit_code(report: DiagnosisReport) -> Exit:
     if any(verdict.counts for verdict in verdicts):
         return Exit.NOT_MET
     is_undecided = any(proof.error or _is_undecided(proof) for proof in report.all_proofs)
-    return Exit.INCONCLUSIVE if is_undecided or report.notes else Exit.MET
+    return Exit.INCONCLUSIVE if is_undecided or report.notes or report.stopped_processes else Exit.MET
 
 
 def choose_command_exit_code(report: DiagnosisReport) -> Exit:

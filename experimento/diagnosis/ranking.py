@@ -68,6 +68,16 @@ class RankedFinding:
         return is_observed or any(harm.kind is not HarmKind.UNDECIDED for harm in self.worst_harms)
 
     @property
+    def is_demonstrated(self) -> bool:
+        return self.is_shown and self.state.is_seen
+
+    @property
+    def is_undecided(self) -> bool:
+        """Whether a fault neither showed it nor ruled it out. If it is not demonstrated either, it is predicted."""
+        has_result = bool(self.worst_harms) or self.state is RiskState.UNDECIDED
+        return has_result and not self.is_demonstrated
+
+    @property
     def is_outside_request(self) -> bool:
         """Whether it is only a prediction about tasks that the request does not run."""
         worst_risks = [risk for risk in self.risks if risk.rating.severity is self.severity]

@@ -60,6 +60,11 @@ class _Launch(NamedTuple):
     errors: IO[bytes] | None  # of an engine's client. A worker would write to it as long as it lives
     output: StartOutput | None = None  # a container has none: its error is in its engine's logs
 
+    @property
+    def name(self) -> str:
+        """The name of its `[[process]]`."""
+        return self.restart.instance.process.name
+
 
 class Restarter:
     """Ends instances and starts them again, by default with pauses. `restore` turns those pauses off."""
@@ -86,6 +91,7 @@ class Restarter:
         self._undo_steps: dict[str, list[rollback.Step]] = {}  # by the name of their record
         self._containers: list[Restart] = []  # that ran at first
         self.changed_settings: set[str] = set()  # those in which a restarted worker differed
+        self.start_failures: dict[str, str] = {}  # by name, why each `[[process]]` is not running after its start
 
     def plan(self, instance: Instance) -> Restart:
         """Return how an instance would start again, without our pause variable. Raises SuiteError if it could not."""
@@ -190,7 +196,7 @@ class Restarter:
         if not self._first_outputs:
             return
         for launch in self._list_ended_workers():
-            if self._first_outputs.pop(launch.restart.instance.process.name, None):
+            if self._first_outputs.pop(launch.name, None):
                 self._has_worker_exited = True
                 self._abandon([launch])
                 raise SuiteError(_describe_exit(launch))
@@ -199,7 +205,7 @@ class Restarter:
         """Raise SuiteError if a process has ended since it got the recorder. It may fail after it seemed ready."""
         self.check_workers()
         for launch in self._list_ended_services():
-            name = launch.restart.instance.process.name
+            name = launch.name
             if name in self._first_outputs:
                 self._abandon([launch])
                 self._retry_without_recorder([name])
@@ -220,6 +226,7 @@ class Restarter:
         if self._has_worker_exited:  # it may do so again
             wait_until(lambda: bool(self._list_ended_workers()), _SURVIVAL)
         for launch in self._list_ended_workers():
+            self.start_failures[launch.name] = _describe_exit(launch)
             self._warn(_describe_exit(launch))
 
     def _list_ended_workers(self) -> list[_Launch]:
@@ -352,19 +359,23 @@ class Restarter:
             return
         startup = _Startup(self._system, self._starting, self._old_workers)
         default_timeout = max(READY, _START_MARGIN * self._slowest_start)
-        failure = startup.wait(default_timeout)
+        # If a process fails again, keep its first reason: only a start with pauses has its output captured.
+        failures = {name: self.start_failures.get(name, why) for name, why in startup.wait(default_timeout).items()}
+        for launch in self._starting:
+            self.start_failures.pop(launch.name, None)
+        self.start_failures |= failures
         if can_pause and startup.needed_pause_variable:
             self._pausable_workers |= {worker.key for worker in startup.list_new_workers() if worker.can_pause}
-        if not failure:
+        if not failures:
             self.changed_settings |= startup.list_changed_settings()
         self._starting = []
-        if failure:
+        if failures:
             failed_names = startup.list_failed_names()
             for name in failed_names:
                 self._worker_launches.pop(name, None)
             if can_pause:
                 self._abandon(startup.launches)
-            raise _StartFailed(failure, failed_names)
+            raise _StartFailed(" ".join(failures.values()), failed_names)
         if "appendonly" in startup.restored_redis_settings:
             raise RedisChanged(
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
@@ -396,21 +407,21 @@ class _Startup:
         environments = [launch.restart.environment for launch in self.launches if launch.command]
         return any(PAUSES_VARIABLE not in environment for environment in environments)
 
-    def wait(self, default_timeout: float) -> str:
-        """Wait until the instances are ready. Return why they are not, or "" if they are."""
+    def wait(self, default_timeout: float) -> dict[str, str]:
+        """Wait until the instances are ready. Return why some are not, by the name of their `[[process]]`."""
         timeout = max(instance.process.start_timeout or default_timeout for instance in self._instances)
         began = time.monotonic()
         is_in_time = wait_until(lambda: bool(self._list_failures()) or self._is_ready(), timeout)
         if not self._list_failures():
             if is_in_time:
-                return ""
+                return {}
             late_launches = [launch for launch in self.launches if not self._has_started(launch.restart.instance)]
-            return " ".join(_describe_delay(launch, timeout) for launch in late_launches or self.launches[:1])
+            return {launch.name: _describe_delay(launch, timeout) for launch in late_launches or self.launches[:1]}
         if self._is_ready():
-            return ""
+            return {}
         # One broken module ends every process that imports it. The slower ones must not pass for running.
         wait_until(self._has_settled, min(timeout, _SURVIVAL + _START_MARGIN * (time.monotonic() - began)))
-        return " ".join(map(_describe_failure, self._list_failures()))
+        return {launch.name: _describe_failure(launch) for launch in self._list_failures()}
 
     def _has_settled(self) -> bool:
         failures = self._list_failures()
@@ -487,7 +498,7 @@ def _get_setting(worker: Worker, name: str) -> object:
 
 def _describe_failure(launch: _Launch) -> str:
     """Report the exit code of a `start` command, with the last line of its errors if they were captured."""
-    name = launch.restart.instance.process.name
+    name = launch.name
     code = launch.command.returncode if launch.command else None
     message = _("«start» de «{name}» terminó con el código {code}.", name=name, code=code)
     if launch.errors is None or launch.errors.closed:
@@ -514,16 +525,14 @@ def _describe_recorder_failure(errors: Mapping[str, str]) -> str:
 def _describe_delay(launch: _Launch, timeout: float) -> str:
     message = _(
         "«{name}» no volvió a arrancar en {time}. Si necesita más, ponga start_timeout en su [[process]].",
-        name=launch.restart.instance.process.name,
+        name=launch.name,
         time=spoken(timeout),
     )
     return _add_output(message, launch)
 
 
 def _describe_exit(launch: _Launch) -> str:
-    return _add_output(
-        _("«{name}» arrancó, y luego terminó por sí solo.", name=launch.restart.instance.process.name), launch
-    )
+    return _add_output(_("«{name}» arrancó, y luego terminó por sí solo.", name=launch.name), launch)
 
 
 def _add_output(message: str, launch: _Launch) -> str:

@@ -1,6 +1,6 @@
 """The options of a proof, and the results that it collects."""
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -50,6 +50,7 @@ class ProofResults:
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
     idle_tasks: Collection[str] = ()  # with errors alone, those that have only supplementary ones, or none
     omitted_trials: int = 0  # those that `is_high_only` left out
+    start_failures: Mapping[str, str] = field(default_factory=dict)  # as in `Restarter`
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:

@@ -218,6 +218,7 @@ class ProofSession:
             raise
         except SuiteError as exc:  # it must not hide an earlier error, nor an interrupt
             notes.append(Fact.of("proof_aborted", why=str(exc)))
+        self._results.start_failures = self._restarter.start_failures
         if changed := self._restarter.changed_settings:
             notes.append(Fact.of("restart_differs", settings=", ".join(sorted(changed))))
 

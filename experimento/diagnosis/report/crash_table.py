@@ -1,7 +1,7 @@
 """Present the crashes of a proof: as a table, as a drawing of the request, beside an earlier proof, and as JUnit."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 
@@ -13,8 +13,9 @@ from comun.text import clean
 from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.findings import format_evidence, from_documents
 from experimento.causes.model import Fact
-from experimento.diagnosis.model import NO_WEB_ERRORS
+from experimento.diagnosis.model import NO_WEB_ERRORS, DiagnosisReport
 from experimento.diagnosis.report.risk_text import shorten_list
+from experimento.diagnosis.report.second_run import warn_before_remedy
 from experimento.output import junit
 from experimento.output.document import (
     Columns,
@@ -321,20 +322,19 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     return Table((*_list_point_titles(), _("Antes"), _("Después")), rows, is_prose=True, is_boxed=True)
 
 
-def list_crash_cases(
-    rows: Sequence[CrashRow], names: Mapping[str, str], *, is_errors_only: bool = False
-) -> Iterator[junit.Case]:
-    """Yield a test case per row: failed if it did harm, skipped if undecided. `names` respells the settings."""
+def list_crash_cases(rows: Sequence[CrashRow], report: DiagnosisReport) -> Iterator[junit.Case]:
+    """Yield a test case for each of these rows of a report: failed if it did harm, skipped if undecided."""
     for row in rows:
         details = []
         for finding in row.findings:
-            remedy = respell_settings(finding.remedy.text, names)
+            warning = warn_before_remedy(report, finding.remedy, [finding.task or row.point.task])
+            remedy = f"{warning} {respell_settings(finding.remedy.text, report.names)}".lstrip()
             details.append(f"{_name_cause(finding.diagnosis, row)}: {format_evidence(finding)} {remedy}")
         effects = [format_difference(effect, is_error=bool(row.point.fault)) for effect in row.effects]
         is_noted = row.outcome is CrashOutcome.NOTED or row.is_unexamined
         notes = [format_outcome(row)] if is_noted else []  # a passed case has no message
         yield junit.Case(
-            _name_row(row, is_errors_only=is_errors_only),
+            _name_row(row, is_errors_only=report.is_errors_only),
             "failure" if _is_harmful(row) else "skipped" if _is_undecided(row) else None,
             format_outcome(row),
             "\n".join([*effects, *details, clean(row.why, 300)]).strip(),

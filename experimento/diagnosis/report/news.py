@@ -4,6 +4,7 @@ What either diagnosis did not try, did not decide, accepted or ignored is neithe
 """
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from itertools import compress
 
 from comun.i18n.language import _
 from experimento.diagnosis.harms import list_accepted_harms, list_harms
@@ -48,9 +49,13 @@ def _list_changed_findings(
         yield Marked(Tone.UNSURE, label_texts([(_("Ya no ocurre en ninguna petición"), ", ".join(sorted(gone)))]))
     for finding in rank_findings(before):
         label = _name_progress(finding, present)
+        tone = Tone.GOOD
+        if label and _lacks_only_doubts(finding, present):
+            label = _("Estaba sin decidir, y no se ha repetido")
+            tone = Tone.NEUTRAL
         # Code that never sends its mail has no error to swallow either.
         if label and gone.isdisjoint(name_effect(effect.kind, effect.target) for effect in finding.effects):
-            yield Marked(Tone.GOOD, label_texts([(label, summarize_finding(finding))]))
+            yield Marked(tone, label_texts([(label, summarize_finding(finding))]))
     for number, finding in enumerate(findings, start=1):
         # A finding joins several harms. One that has come back may have joined an older or an untried one.
         is_untimed = bool(report.notes) and not finding.harms  # a low risk counts as high until a proof times it
@@ -73,6 +78,15 @@ def _name_progress(finding: RankedFinding, present: "_Search") -> str:
     if finding.severity is Severity.LOW and not all(present.check_absent(finding, Severity.HIGH)):  # it may be worse
         return ""
     return _("Corregido en parte") if any(present.check_absent(finding, finding.severity, by_trigger=True)) else ""
+
+
+def _lacks_only_doubts(finding: RankedFinding, present: "_Search") -> bool:
+    """Return whether all that is gone of a finding was undecided. Nothing then shows that there was harm to fix."""
+    if finding.risks:  # a setting has changed
+        return False
+    absences = present.check_absent(finding, finding.severity, by_trigger=True)
+    absent_harms = compress(finding.worst_harms, absences)
+    return all(harm.kind is HarmKind.UNDECIDED or finding.is_undecided for harm in absent_harms)
 
 
 class _Search:

@@ -47,6 +47,13 @@ from experimento.diagnosis.report.risk_text import (
     label_texts,
     quote,
 )
+from experimento.diagnosis.report.second_run import warn_before_finding, warn_before_patch, warn_before_remedy
+from experimento.diagnosis.report.stopped_text import (
+    advise_starting,
+    build_stopped_processes,
+    list_stopped_cases,
+    only_repeats_stop,
+)
 from experimento.diagnosis.report.task_coverage import build_other_tasks, count_examined_tasks
 from experimento.exits import Exit
 from experimento.judgement.wording import capitalise_first
@@ -78,7 +85,6 @@ from experimento.reports import page
 from experimento.supervision import windows
 
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
-_SEEN = (RiskState.DEMONSTRATED, RiskState.OBSERVED)
 
 
 class VerdictText(NamedTuple):
@@ -122,9 +128,10 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         *(changes if ends_with_findings else []),
         OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])]),
     ]
+    stopped_processes = build_stopped_processes(report)
     if report.has_proved_nothing:  # the reason must not scroll out of the terminal
-        return [_build_answer(report, [OnPage(advice, [])]), OnPage(details, [])]
-    return [_build_answer(report, [Paragraph(news), *advice]), *details]
+        return [*stopped_processes, _build_answer(report, [OnPage(advice, [])]), OnPage(details, [])]
+    return [*stopped_processes, _build_answer(report, [Paragraph(news), *advice]), *details]
 
 
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
@@ -173,6 +180,7 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
         notes.insert(
             0, _("Se juzgó de nuevo la prueba del {time}. No se ejecutó ningún código de la aplicación.", time=made)
         )
+    next_step = f"{advise_starting(report)} {_choose_next_step(report)}".lstrip()
     blocks: Document = [
         Paragraph(
             [*map(Untrusted, filter(None, (coverage, count_examined_tasks(report), format_versions(report.versions))))],
@@ -180,14 +188,16 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
         ),
         Paragraph(notes, Emphasis.WARNING),
         *advice,
-        Paragraph([*_suggest_accepting(report), *label_texts([(_("Siguiente paso"), _choose_next_step(report))])]),
+        Paragraph([*_suggest_accepting(report), *label_texts([(_("Siguiente paso"), next_step)])]),
     ]
     headline = quote(_format_verdict(report))
     return Answer(_TONES[choose_exit_code(report)], headline, blocks, f"{clean(report.name)}: ")
 
 
 def _build_changes(report: DiagnosisReport) -> Iterator[Block]:
-    """Yield the text to paste."""
+    """Yield the text to paste, after what it may repeat."""
+    if warning := warn_before_patch(report):
+        yield Paragraph([quote(warning)], Emphasis.WARNING)
     for snippet in report.patch.snippets:
         yield Paragraph([quote(format_setting(snippet.place, SENTENCES))])
         yield Code("\n".join(snippet.lines))
@@ -328,7 +338,8 @@ def _build_limits(report: DiagnosisReport) -> Document:
 def render_junit(report: DiagnosisReport) -> str:
     """Return JUnit XML with a test case per crash, risk and note. The results agree with the exit code."""
     deciding = drop_tolerated(report)
-    cases = list(crash_table.list_crash_cases(deciding.crashes, report.names, is_errors_only=report.is_errors_only))
+    cases = list(list_stopped_cases(report))
+    cases += crash_table.list_crash_cases(deciding.crashes, report)
     if report.is_high_only:
         low_findings = [finding for finding in rank_findings(report) if finding.severity is Severity.LOW]
         names = dict.fromkeys(map(name_finding, low_findings))
@@ -349,8 +360,10 @@ def render_junit(report: DiagnosisReport) -> str:
 
 
 def _list_notes(report: DiagnosisReport) -> list[str]:
-    errors = [f"`{proof.fault}`: {format_proof(proof)}" for proof in report.proofs if proof.error]
-    return [*(format_note(report, note) for note in report.notes), *errors]
+    told_errors = {"", *(process.why for process in report.stopped_processes)}
+    errors = [f"`{proof.fault}`: {format_proof(proof)}" for proof in report.proofs if proof.error not in told_errors]
+    notes = [format_note(report, note) for note in report.notes if not only_repeats_stop(note, report)]
+    return [*notes, *errors]
 
 
 def _describe_verdict(report: DiagnosisReport, verdict: RiskVerdict) -> VerdictText:
@@ -385,7 +398,9 @@ def _list_remedies(report: DiagnosisReport, verdict: RiskVerdict) -> Iterator[tu
     if risk and (verdict.diagnosis.cause.is_observed or not remedies):
         remedies = [risk.remedy]
     for remedy in dict.fromkeys(remedies):
-        yield _("Remedio"), respell_settings(remedy.text, report.names)
+        tasks = [finding.task for _proof, finding in verdict.findings if finding.remedy is remedy]
+        warning = warn_before_finding(report, [verdict]) or warn_before_remedy(report, remedy, tasks)
+        yield _("Remedio"), f"{warning} {respell_settings(remedy.text, report.names)}".lstrip()
         yield _("Precio"), remedy.price
 
 
@@ -420,12 +435,18 @@ def _format_verdict(report: DiagnosisReport) -> str:
 def _count_high_findings(report: DiagnosisReport) -> str:
     """Return the headline of `--severity high`, which says what that left out."""
     findings = rank_findings(report)
-    low = sum(finding.severity is Severity.LOW for finding in findings)
-    high = len(findings) - low
+    high_findings = [finding for finding in findings if finding.severity is Severity.HIGH]
+    high = len(high_findings)
+    low = len(findings) - high
+    total = ngettext("{n} hallazgo grave", "{n} hallazgos graves", high, n=count(high))
+    demonstrated = sum(finding.is_demonstrated for finding in high_findings)
+    if report.is_proved and demonstrated < high:
+        undecided = sum(finding.is_undecided for finding in high_findings)
+        total = _count_by_evidence(total, demonstrated, undecided, predicted=high - demonstrated - undecided)
     verdicts = {
         Exit.MET: _("Ningún hallazgo grave"),
         Exit.INCONCLUSIVE: _("Ningún hallazgo grave demostrado, pero falta evidencia"),
-        Exit.NOT_MET: ngettext("{n} hallazgo grave", "{n} hallazgos graves", high, n=count(high)),
+        Exit.NOT_MET: total,
     }
     parts = [verdicts[choose_exit_code(report)]]
     if low:
@@ -468,7 +489,20 @@ def _count_risks(report: DiagnosisReport) -> str:
     risks = ngettext("{n} riesgo", "{n} riesgos", len(verdicts), n=count(len(verdicts)))
     if not report.is_proved:
         return risks
-    demonstrated = sum(verdict.state in _SEEN for verdict in verdicts)
-    return ngettext(
-        "{risks}, {n} demostrado", "{risks}, {n} demostrados", demonstrated, risks=risks, n=count(demonstrated)
-    )
+    demonstrated = sum(verdict.state.is_seen for verdict in verdicts)
+    undecided = sum(verdict.state is RiskState.UNDECIDED for verdict in verdicts)
+    return _count_by_evidence(risks, demonstrated, undecided, predicted=len(verdicts) - demonstrated - undecided)
+
+
+def _count_by_evidence(total: str, demonstrated: int, undecided: int, *, predicted: int) -> str:
+    """Return a total with its parts, such as "5 risks, 1 demonstrated, 3 undecided, 1 predicted"."""
+    parts = [
+        ngettext(
+            "{risks}, {n} demostrado", "{risks}, {n} demostrados", demonstrated, risks=total, n=count(demonstrated)
+        )
+    ]
+    if undecided:
+        parts.append(_("{n} sin decidir", n=count(undecided)))
+    if predicted:
+        parts.append(ngettext("{n} previsto", "{n} previstos", predicted, n=count(predicted)))
+    return ", ".join(parts)

@@ -1,0 +1,52 @@
+"""Find the processes that a proof has left stopped, so that its report can begin with them."""
+
+import re
+from collections.abc import Collection
+from contextlib import suppress
+
+from comun.errors import ConfigurationError
+from comun.inputs import toml_reader
+from comun.secrets import mask
+from experimento.diagnosis.model import StoppedProcess
+from experimento.processes.instance import BROKER, is_broker_up
+from experimento.proof.results import ProofResults
+from experimento.proof.under_load import list_running_processes
+from experimento.system.reading import System
+
+_REFERENCE = re.compile(r"(\$\{\w+\})")
+
+
+def list_stopped_processes(
+    system: System, initially_running: Collection[str], results: ProofResults
+) -> tuple[StoppedProcess, ...]:
+    """Return the processes that failed their last start, or that are gone for another reason."""
+    gone = set(initially_running) - list_running_processes(system)
+    if BROKER in gone and is_broker_up(system):  # only its table no longer finds it
+        gone.remove(BROKER)
+    names = [process.name for process in system.tables.process if process.part != "child"]  # a worker replaces those
+    stopped_names = [name for name in names if name in gone or name in results.start_failures]
+    return tuple(
+        StoppedProcess(name, _explain_stop(name, results), _read_start(system, name)) for name in stopped_names
+    )
+
+
+def _explain_stop(name: str, results: ProofResults) -> str:
+    """Return why a process did not start after a trial, or else the error of a kill under load."""
+    load_errors = [proof.error for proof in results.proofs if proof.error and proof.fault.startswith(f"{name}-")]
+    return results.start_failures.get(name) or next(iter(load_errors), "")
+
+
+def _read_start(system: System, name: str) -> str:
+    """Return a table's `start` as the file spells it. That of `system` has the values of its variables."""
+    with suppress(ConfigurationError):  # the file was edited during the proof
+        document = toml_reader.parse(toml_reader.read(system.file), system.file)
+        for table in document.get("process", ()):
+            if table.get("name") == name:
+                return _mask_command(str(table.get("start", "")), system.secrets)
+    return ""
+
+
+def _mask_command(command: str, secrets: Collection[str]) -> str:
+    """Mask the secrets that a command spells out. `PASSWORD=${PASSWORD}` has none."""
+    parts = _REFERENCE.split(command)
+    return "".join(part if _REFERENCE.fullmatch(part) else mask(part, secrets) for part in parts)
