@@ -5,6 +5,7 @@ An import fails halfway and is lost. With `acks_late`, it runs again, and adds i
 
 from collections.abc import Iterable, Iterator, Sequence
 
+from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.catalogue import Remedy
@@ -136,7 +137,8 @@ def _shows_harmless_rerun(row: CrashRow, last_site: str) -> bool:
 def _name_effects(task: str, effects: Iterable[EffectDifference | RequestEffect]) -> str:
     """Return a task with its effects, such as "`shop.load` (write to people; mail)"."""
     name = f"`{clean(task, 200)}`"
-    descriptions = list(dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in effects))
+    redis_last = sorted(effects, key=lambda effect: effect.kind is EffectKind.REDIS)  # those are often only locks
+    descriptions = list(dict.fromkeys(describe_effect(effect.kind, effect.target) for effect in redis_last))
     return f"{name} ({'; '.join(shorten_list(descriptions, _MAX_EFFECTS))})" if descriptions else name
 
 
