@@ -37,7 +37,7 @@ def find_launch_folder(process: LocalProcess) -> Path | None:
             if _is_same(candidate / destination, process.cwd):
                 return candidate
     # A configuration file or the application's own code may have changed the folder.
-    return shell_folder if _list_missed_inputs(words, shell_folder, process.cwd) else process.cwd
+    return shell_folder if _list_missed_inputs(process, shell_folder) else process.cwd
 
 
 def explain_wrong_folder(start: str, folder: Path, running: LocalProcess) -> str:
@@ -48,10 +48,10 @@ def explain_wrong_folder(start: str, folder: Path, running: LocalProcess) -> str
     start_folder, start_words = _parse_start(start, folder)
     if not (running.cwd and _is_same(start_folder, running.cwd)):
         return ""
-    launch_folder = find_launch_folder(replace(running, words=start_words)) or start_folder
-    words = _split_words(start_words)
-    missing = _list_missed_inputs(words, launch_folder, start_folder)
-    destination = _find_destination(words)
+    successor = replace(running, words=start_words)
+    launch_folder = find_launch_folder(successor) or start_folder
+    missing = _list_missed_inputs(successor, launch_folder)
+    destination = _find_destination(_split_words(start_words))
     if destination and not os.path.isdir(start_folder / destination):  # noqa: PTH112 never raises
         missing = [destination]
     if _is_same(launch_folder, start_folder) or not missing:
@@ -104,12 +104,20 @@ def _read_shell_folder(process: LocalProcess) -> Path | None:
     return Path(path).resolve() if Path(path).is_absolute() and os.path.isdir(path) else None  # noqa: PTH112 never raises
 
 
-def _list_missed_inputs(words: Sequence[str], launch_folder: Path, other_folder: Path) -> list[str]:
-    """Return the files and modules that a command finds in one folder and not in another, such as `venv/bin/celery`."""
+def _list_missed_inputs(process: LocalProcess, launch_folder: Path) -> list[str]:
+    """Return the files and modules that a command finds in a folder, and would not find in its process's present one.
+
+    Examples are `venv/bin/celery`, and the module of `-A shop` unless PYTHONPATH has it.
+    """
+    present_folder = process.cwd or launch_folder
+    search_path = (process.environment or {}).get("PYTHONPATH", "").split(os.pathsep)
+    import_folders = [present_folder, *(present_folder / entry for entry in search_path)]
     inputs = []
-    for option, word in pairwise(["", *words]):
-        exists = _has_module if option in _MODULE_OPTIONS else _has_file
-        if exists(launch_folder, word) and not exists(other_folder, word):
+    for option, word in pairwise(["", *_split_words(process.words)]):
+        is_module = option in _MODULE_OPTIONS
+        exists = _has_module if is_module else _has_file
+        other_folders = import_folders if is_module else [present_folder]
+        if exists(launch_folder, word) and not any(exists(folder, word) for folder in other_folders):
             inputs.append(word)
     return inputs
 

@@ -53,6 +53,11 @@ def test_the_launch_folder_is_found(project, command, cwd, shell_folder, launch_
     assert find_launch_folder(make_process(project, command, cwd, shell_folder)) == project / launch_folder
 
 
+def test_a_module_on_pythonpath_does_not_show_where_a_process_was_launched(project):
+    process = make_process(project, "celery -A moving:app worker", "src", ".", PYTHONPATH=str(project))
+    assert find_launch_folder(process) == project / "src"
+
+
 def test_a_path_that_the_program_opens_after_it_has_moved_stays_absolute(project):
     command = "PROJECT/venv/bin/celery --workdir src worker --logfile=PROJECT/worker.log"
     process = make_process(project, command, "src", ".", CELERY_ACCOUNTING_DIR=str(project / "src"))
