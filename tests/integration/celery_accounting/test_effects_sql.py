@@ -436,3 +436,13 @@ def test_sqlalchemy_1_4_is_recorded_with_its_own_autocommit(bench, other_drivers
     path = f"{bench.variables['PYTHONPATH']}:{other_drivers}:{tmp_path}"
     (operation,) = bench.run_web(body, "import sqlalchemy", PYTHONPATH=path)
     assert (summarise(operation.effects), database.read()) == ("sql add", {"old": 2})
+
+
+def test_an_execute_wrapper_adds_no_effect_on_postgresql(bench):
+    body = """
+    with connections[ALIAS].execute_wrapper(lambda execute, *arguments: execute(*arguments)):
+        items.update(n=2)
+        items.count()
+    """
+    effects = Database(bench, "django", "postgres").run(body)
+    assert [(effect.kind, effect.target, changes_data(effect)) for effect in effects] == [("sql", "item", True)]
