@@ -30,6 +30,7 @@ from experimento.diagnosis.report.risk_text import (
     quote,
     shorten_list,
 )
+from experimento.diagnosis.report.second_run import warn_before_finding
 from experimento.diagnosis.report.story import describe_overlap_occasion, list_earlier_effects, tell_story
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.output.document import (
@@ -98,17 +99,19 @@ class _FindingWriter:
     def build_section(self, number: int, finding: RankedFinding) -> Section:
         """Return a finding for the page, with all its source lines, its price and its table."""
         lines_of_effects = [line for effect in finding.effects for line in list_lines(effect)]
-        places = [*self._choose_main_path(finding), *finding.places] if finding.paths else []
+        main_path = self._choose_main_path(finding) if finding.paths else []
+        places = [*main_path, *finding.places]
         listings = self._list_source(places)
+        unfolded = max(2, len(main_path))
         other_listings = self._list_source([line for line in lines_of_effects if line not in places])
         story = self._tell(finding)
         details: Document = [Paragraph(_explain(finding, self._report)), Bullets(_list_details(finding))]
         blocks: Document = [
             *([Paragraph(story)] if story else details),
-            *listings[:2],
+            *listings[:unfolded],
             Paragraph(self._advise(number, finding, with_price=True)),
             Details(_("Cada efecto y cada fallo"), details if story else []),
-            Details(_("Código de cada efecto"), [*listings[2:], *other_listings]),
+            Details(_("Código de cada efecto"), [*listings[unfolded:], *other_listings]),
             Details(_("Aceptar solo este resultado"), build_offers(number, finding.offers)),
         ]
         return Section(self._make_title(number, finding), blocks, _choose_tone(finding, self._report))
@@ -168,11 +171,13 @@ class _FindingWriter:
         if risk and is_only_predicted and self._is_patched(finding):  # see `_make_title`
             rows.insert(0, (_("Tareas expuestas"), format_task_names(self._order_exposed_tasks(risk))))
         remedy = _choose_remedy(finding)
+        warning = warn_before_finding(self._report, finding.verdicts, finding.main_harm)
         if not self._is_patched(finding):
-            rows.append((_("Remedio"), respell_settings(remedy.text, self._report.names)))
+            rows.append((_("Remedio"), f"{warning} {respell_settings(remedy.text, self._report.names)}".lstrip()))
             rows.append((_("Precio"), remedy.price if with_price else ""))
         elif self._report.is_proved or with_price:
-            rows.append((_("Remedio"), _("Pegue las líneas de «Qué cambiar».")))
+            advice = _("Pegue las líneas de «Qué cambiar».")
+            rows.append((_("Remedio"), f"{warning} {advice}".lstrip()))
             rows.append((_("Precio"), remedy.price if self._report.is_high_only else ""))
         if self._needs_accept_command(finding):
             rows.append((_("Para aceptarlo"), _("`accept {number} --reason MOTIVO`", number=number)))
@@ -225,14 +230,14 @@ class _FindingWriter:
         return [_to_listing(excerpt, context) for excerpt in excerpts]
 
     def _list_main_source(self, finding: RankedFinding) -> list[Text | Listing]:
-        """Return the code around a finding's first line. If that only calls a helper, add the helper's line.
+        """Return the code around a finding's first line. If that only calls a helper, add each line up to the call.
 
         Lines of two files get their files' names.
         """
         if not finding.paths:
             return []
         *callers, line = self._choose_main_path(finding)
-        listings = self._list_source(callers[:1], context=0) + self._list_source([line], context=1)
+        listings = self._list_source(callers, context=0) + self._list_source([line], context=1)
         if len({listing.caption.rpartition(":")[0] for listing in listings}) < 2:
             return [*listings]
         return [part for listing in listings for part in (quote(f"`{clean(listing.caption, 200)}`"), listing)]

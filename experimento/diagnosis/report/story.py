@@ -314,7 +314,7 @@ def _describe_action(
     elif effect.kind is EffectKind.SQL and effect.target.startswith(QUERY_PREFIX):
         action = _("lee `{table}`", table=clean(effect.target.removeprefix(QUERY_PREFIX), 120))
     lines = list_lines(effect) if with_lines else []
-    return f"{action} ({clean(' → '.join(dict.fromkeys([lines[0], lines[-1]])), 300)})" if lines else action
+    return f"{action} ({clean(' → '.join(lines), 300)})" if lines else action
 
 
 def _name_task(task: str) -> str:

@@ -1,7 +1,7 @@
 """The points at which a fault is injected, and the effects as a report names them."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 
 from celery_accounting.effects.record import EffectKind
@@ -83,6 +83,7 @@ class EffectDifference:
     changed: tuple[str, ...] = ()  # where a repeated statement left other data: `orders.points`, or `audit` for rows
     doubt: Doubt | None = None  # why its rows are undecided
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+    frames: tuple[str, ...] = field(default=(), compare=False)  # the lines that lead from there to `where`
 
     @property
     def is_partial_total(self) -> bool:
@@ -113,6 +114,7 @@ class NextEffect:
     extra_faults: tuple[Fault, ...] = ()  # as in `Effect`
     connection: tuple[str, int] | None = None  # the site and the occurrence of the call that connects for this mail
     is_first_of_batch: bool = False  # the first of several turns, in a run that claims or marks their rows
+    frames: tuple[str, ...] = field(default=(), compare=False)  # as in `EffectDifference`
 
     @property
     def is_in_loop(self) -> bool:
@@ -131,6 +133,7 @@ class RequestEffect:
     caller: str = ""  # the calling line, if `where` is in a helper that has several callers
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     is_removal: bool = False
+    frames: tuple[str, ...] = field(default=(), compare=False)  # as in `EffectDifference`
 
 
 class Rival(StrEnum):
@@ -204,7 +207,9 @@ def name_effect(kind: str, target: str) -> str:
 
 def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:
     """Return the source lines of an effect from the outside in: the task's own line, and then its helpers'."""
-    return [line for line in dict.fromkeys((effect.own_line, effect.caller, effect.where)) if line]
+    first_line = effect.own_line or effect.caller
+    lines = (first_line, *effect.frames, effect.caller, effect.where)
+    return [line for line in dict.fromkeys(lines) if line]
 
 
 def has_missing(differences: Iterable[EffectDifference]) -> bool:
