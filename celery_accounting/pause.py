@@ -10,7 +10,10 @@ through files in the journal's folder:
   For an effect, the request holds `task`, `site`, `occurrence` and `token`. Each process counts the
   operations that match, and starts again when the token changes.
   With `"is_second": true`, any task matches, and it pauses as the step `second`. So two runs can be held at once.
+  With `"is_early": true`, SQL pauses before its statement instead of its commit, so it has locked nothing yet.
 - That process writes `pause-STEP.status`, and waits until the claim is removed.
+- `pause-parked.request` is never claimed. While it exists, every task that it describes stays with its worker,
+  until `pause-parked.released` has that task's id on a line.
 - `pause.lease` is touched by the suite. A few seconds after the last touch, pauses end and requests are ignored.
   Its content is for `celery_accounting.effects.digests`.
 - `pause.named` has a hash of each effect that the experiment file names, for `celery_accounting.effects.targets`.
@@ -23,6 +26,7 @@ from __future__ import annotations
 import json
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from types import FrameType
@@ -32,6 +36,7 @@ from celery_accounting.faults import RERUN
 from celery_accounting.identity import carried_by
 
 RESERVED = "reserved"  # the worker has the message, and has not given it to its pool
+PARKED = "parked"  # like RESERVED, for any number of messages
 STARTED = "started"  # the pool has the task, and its body has not begun
 EFFECT = "effect"  # it, or a web request, is about to begin an operation of `celery_accounting.effects`
 SECOND = "second"  # like EFFECT, for another run while the first is held
@@ -108,10 +113,12 @@ class Pauses:
         """Return Celery's `Request` for a task, if this worker was the last to pause it as `reserved`."""
         return self._held if self._held and self._held.id == task_id else None
 
-    def pause_before_effect(self, task_id: str, site: str) -> None:
-        """Block this thread, if the suite asked for that before this operation. It needs no Celery."""
+    def pause_before_effect(self, task_id: str, site: str, *, is_statement: bool = False) -> None:
+        """Block this thread, if the suite asked for that before this operation or SQL statement. It needs no Celery."""
         try:
             wanted = self._read_request(EFFECT)
+            if wanted.get("is_early", False) != is_statement:
+                return
             step = SECOND if wanted.get("is_second") else EFFECT
             is_wanted_task = bool(task_id) if step == SECOND else wanted["task"] == task_id
             if not is_wanted_task or wanted["site"] != site or not self._is_leased():
@@ -146,6 +153,8 @@ class Pauses:
             return
         if self._try_claim(RESERVED, facts):
             self._hold_message(sender, request)
+        elif self._is_parked(request.id, facts):
+            self._park_message(sender, request, facts)
 
     def _list_unacknowledged(self) -> list[Any]:
         return [request for request in self._received if not request.message.acknowledged]
@@ -166,19 +175,7 @@ class Pauses:
 
     def _hold_message(self, consumer: Any, request: Any) -> None:
         """Keep a message from the pool without blocking the worker, and report on it until the lease ends."""
-        from celery.exceptions import TaskRevokedError  # noqa: PLC0415
-
-        was_deferred = False
-
-        def defer(*_arguments: Any, **_options: Any) -> None:
-            nonlocal was_deferred
-            was_deferred = True
-            raise TaskRevokedError(request.id)  # the worker's only reaction is to free the pool's slot
-
-        def release() -> None:
-            was_held = vars(request).pop("execute_using_pool", None)
-            if was_held and was_deferred:
-                consumer.on_task_request(request)
+        release = _keep_from_pool(consumer, request)
 
         def poll(previous_status: dict[str, Any] | None = None) -> None:
             is_followed = self._is_leased() and request is self._held
@@ -194,8 +191,25 @@ class Pauses:
                 _publish_again(consumer.app, request.message)
 
         self._held = request  # a later hold takes over the status file
-        request.execute_using_pool = defer
         consumer.timer.call_after(_POLL, poll)
+
+    def _park_message(self, consumer: Any, request: Any, facts: dict[str, Any]) -> None:
+        """Keep a message from the pool until the suite releases it, or its lease ends."""
+        release = _keep_from_pool(consumer, request)
+
+        def poll() -> None:
+            if self._is_leased() and self._is_parked(request.id, facts):
+                consumer.timer.call_after(_POLL, poll)
+            else:
+                release()
+
+        consumer.timer.call_after(_POLL, poll)
+
+    def _is_parked(self, task_id: str, facts: dict[str, Any]) -> bool:
+        with suppress(OSError):
+            if task_id in self._get_path(PARKED, "released").read_text("utf-8").splitlines():
+                return False
+        return self._is_requested(PARKED, facts)
 
     def _describe_held_message(self, request: Any, *, is_paused: bool) -> dict[str, Any]:
         from celery.worker.state import active_requests  # noqa: PLC0415
@@ -303,6 +317,26 @@ class Pauses:
 
 
 PAUSES = Pauses()
+
+
+def _keep_from_pool(consumer: Any, request: Any) -> Callable[[], None]:
+    """Stop a worker from giving a message to its pool, and return the function that lets it do so."""
+    from celery.exceptions import TaskRevokedError  # noqa: PLC0415
+
+    was_deferred = False
+
+    def defer(*_arguments: Any, **_options: Any) -> None:
+        nonlocal was_deferred
+        was_deferred = True
+        raise TaskRevokedError(request.id)  # the worker's only reaction is to free the pool's slot
+
+    def release() -> None:
+        was_held = vars(request).pop("execute_using_pool", None)
+        if was_held and was_deferred:
+            consumer.on_task_request(request)
+
+    request.execute_using_pool = defer
+    return release
 
 
 def _publish_again(app: Any, message: Any) -> None:
