@@ -217,6 +217,10 @@ class Recorder:
         guard(self.write, number, run, [intent.effect], intent.uncommitted, has_ended=False)
         return OpenOperation(number, run, intent, guard(self._find_injection, intent.effect, run, number))
 
+    def pause_before_statement(self, effect: Effect) -> None:
+        """Pause before an SQL write, if the suite asks for that. Its operation may begin only at the commit."""
+        self._pause_before(effect, current_run.get() or OUTSIDE_TASKS, is_statement=True)
+
     def record(self, intent: Intent | None) -> None:
         """Write both records of an operation whose end cannot be seen."""
         if operation := self.begin(intent):
@@ -331,14 +335,14 @@ class Recorder:
             if not spot.is_open():
                 self._blind_spots.pop(key, None)
 
-    def _pause_before(self, effect: Effect, run: Run) -> None:
+    def _pause_before(self, effect: Effect, run: Run, *, is_statement: bool = False) -> None:
         """Pause if the suite asks for that. It has no `guard`, so that a time limit can end the pause."""
         try:
             is_requested = os.access(self._get_paths().pause_request, os.F_OK)
         except OSError:  # the working directory is gone
             return
         if is_requested:
-            self._pauses.pause_before_effect(run.task, effect.site)
+            self._pauses.pause_before_effect(run.task, effect.site, is_statement=is_statement)
 
     def _find_injection(self, effect: Effect, run: Run, number: int) -> Injection | None:
         active = self.read_fault()

@@ -57,6 +57,8 @@ class Write:
         """Call `send`. During a proof, read the statement's rows before and after it."""
         if not _are_rows_wanted(self._caller) or not self.statement.tokens:
             return send()
+        if effect := guard(describe_write, self.statement, parameter_sets=(), caller=self._caller):
+            RECORDER.pause_before_statement(effect)
         reader = self._try_reading(make_reader)
         if not reader:
             return send()
