@@ -50,7 +50,7 @@ class Actors:
         self._own_tasks = observation.own_tasks
         self._parents = {event.task: event.parent for event in self._events if event.parent not in ("", event.task)}
         self._roots: dict[str, str] = {}
-        self._publications = _locate_publications(self._events, observation.operations)
+        self._publications = locate_publications(self._events, observation.operations)
         self._web_parties: dict[int, Party] = {}  # by the operation's position
         self.has_overlap = False  # the web server served another client at the same time, so its effects are mixed
         self.tasks = dict(self._own_tasks)  # the names, by id, of the own and the presumed tasks
@@ -166,7 +166,7 @@ class Actors:
         return effect.target, effect.item
 
 
-def _locate_publications(events: Sequence[Event], operations: Sequence[Operation]) -> dict[str, int]:
+def locate_publications(events: Sequence[Event], operations: Sequence[Operation]) -> dict[str, int]:
     """Return, by task id, the position of the operation that published it. A process records both in the same order."""
     positions = defaultdict[tuple[str, str], deque[int]](deque)
     for position, operation in enumerate(operations):

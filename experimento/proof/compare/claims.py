@@ -185,6 +185,16 @@ def is_stored(effect: Effect) -> bool:
     return effect.kind.is_store and not effect.target.startswith(("PUBLISH ", "SPUBLISH "))
 
 
+def name_stores(effects: Iterable[Effect]) -> set[tuple[EffectKind, str]]:
+    """Return the kind and the name of each table, masked key and masked file that some effects write, except caches."""
+    stores = set()
+    for effect in effects:
+        if is_stored(effect) and effect.action is not Action.CACHE:
+            stores.add((effect.kind, name_key(effect) if effect.kind is EffectKind.REDIS else effect.target))
+            stores.update((effect.kind, row.table) for row in effect.changes or ())
+    return stores
+
+
 def is_deletion(effect: Effect) -> bool:
     """Return whether an effect deletes its key or file, also through a cache."""
     return effect.action is Action.REMOVE or effect.target.startswith(("DEL ", "UNLINK "))
