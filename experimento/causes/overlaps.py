@@ -1,4 +1,4 @@
-"""What an overlap reveals: two runs at once do something that they do not do in sequence."""
+"""What an overlap reveals: two runs at once, or a task and its view, do something that they do not do in sequence."""
 
 from comun.i18n.language import N_
 from experimento.causes.effects import SEND_IDEMPOTENCY_KEY, UNIQUE_KEY
@@ -68,4 +68,20 @@ RACE = Cause(
         CHECK_UNSEEN_DATA,
     ],
     Trial.OVERLAP,
+)
+WRITE_BEFORE_PUBLISHING = Advice(
+    "write_before_publishing",
+    N_(
+        "Haga esa escritura, y su commit, antes de publicar la tarea. Para guardar su id, genérelo antes y páselo en "
+        "`apply_async(task_id=…)`. O escriba solo las columnas que la tarea no toca, como con "
+        "`save(update_fields=[…])` (docs/es/remedies.md)."
+    ),
+    N_("Si la publicación falla después, los datos nombran una tarea que no existe."),
+)
+LATE_WRITE = Cause(
+    "late_write",
+    N_("la vista escribe después de publicar, y se pierde el resultado de la tarea"),
+    "userguide/tasks.html#state",
+    [WRITE_BEFORE_PUBLISHING],
+    Trial.WEB_OVERLAP,
 )

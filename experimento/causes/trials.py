@@ -51,6 +51,7 @@ class TrialSpec(NamedTuple):
     is_possible: Callable[[Situation], bool] = lambda _situation: True
     cost: Cost = Cost()
     is_error: bool = False  # an effect fails, and no process is harmed
+    is_overlap: bool = False  # some code is held while other code runs, and nothing fails
     is_kill: bool = False  # the process that `title` names gets SIGKILL without warning
     needs_restart: bool = False
     is_batched: bool = False  # its crashes are made together, and share one wait of `[require] deadline`
@@ -71,6 +72,25 @@ class Trial(Enum):
         fault_name="{process}-overlaps",
         steps=("reserved", "effect"),
         cost=Cost(seconds=1.0),
+        is_overlap=True,
+    )
+    COPY_OVERLAP = TrialSpec(  # the same, with two copies that the request itself publishes
+        code="copy_overlap",
+        title=N_("solape"),
+        victim=Victim.TASK,
+        fault_name="{process}-copy-overlaps",
+        steps=("effect",),
+        cost=Cost("overlap"),
+        is_overlap=True,
+    )
+    WEB_OVERLAP = TrialSpec(  # a task runs while the view that published it is held
+        code="web_overlap",
+        title=N_("solape"),
+        victim=Victim.WEB,
+        fault_name="{process}-overlaps",
+        steps=("effect",),
+        cost=Cost("overlap", seconds=1.0),
+        is_overlap=True,
     )
     WEB_ERROR = TrialSpec(
         code="web_error",
@@ -165,7 +185,7 @@ class Trial(Enum):
 
     @property
     def is_crash(self) -> bool:
-        return self.is_fault and not self.spec.is_error and self is not Trial.OVERLAP
+        return self.is_fault and not self.spec.is_error and not self.spec.is_overlap
 
     @property
     def hits_web(self) -> bool:

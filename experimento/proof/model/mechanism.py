@@ -59,6 +59,8 @@ class Mechanism(Enum):
     RACY_LOCK = "lock_atomically", overlaps.LOCK_ATOMICALLY
     FOREIGN_RELEASE = "release_own_lock", overlaps.RELEASE_OWN_LOCK
     LOST_UPDATE = "update_in_place", overlaps.UPDATE_IN_PLACE
+    # A task that ends before its view.
+    LATE_WRITE = "write_before_publishing", overlaps.WRITE_BEFORE_PUBLISHING
 
     def __init__(self, code: str, advice: Advice) -> None:
         self.code = code

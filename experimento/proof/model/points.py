@@ -83,11 +83,12 @@ class EffectDifference:
     changed: tuple[str, ...] = ()  # where a repeated statement left other data: `orders.points`, or `audit` for rows
     doubt: Doubt | None = None  # why its rows are undecided
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
+    is_wiped: bool = False  # it is missing because the view overwrote it
 
     @property
     def is_partial_total(self) -> bool:
         """Whether a write took place, but its total lacks some amounts."""
-        return self.deviation is Deviation.MISSING and bool(self.changed)
+        return self.deviation is Deviation.MISSING and bool(self.changed) and not self.is_wiped
 
     @property
     def is_uncountable(self) -> bool:
@@ -139,6 +140,8 @@ class Rival(StrEnum):
     TICK = "tick"  # the next tick of a periodic task
     REQUEST = "request"  # another request, since every request gives the task the same arguments
     REDELIVERY = "redelivery"  # a second copy of its message, with the same id
+    COPY = "copy"  # the same request, which publishes the task twice with equal arguments
+    OWN_TASK = "own_task"  # a view is held, and the task that it has published runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -156,6 +159,12 @@ class CrashPoint:
     is_permanent: bool = False  # it fails on every attempt
     rival: Rival | None = None  # set only in an overlap
     interval: float = 0.0  # the seconds between two ticks, if the rival is one
+    rival_task: str = ""  # the name of the task that runs while a view is held
+
+    @property
+    def may_stay_undecided(self) -> bool:
+        """Whether release 1.8 lacked this overlap. Without a result, it changes no experiment file's exit code."""
+        return self.rival in (Rival.COPY, Rival.OWN_TASK)
 
     @property
     def fault_code(self) -> str:
