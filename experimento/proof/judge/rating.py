@@ -147,6 +147,8 @@ def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usua
 
 def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) -> Damage:
     evidence = analysis.evidence
+    if harm.mechanism is Mechanism.LATE_WRITE:  # what replaces the task's write is the harm
+        return Damage.LOSS
     if harm.trial.hits_web and (evidence.failure or evidence.is_unanswered):
         return Damage.SEEN
     if harm.kind is HarmKind.HALF_DONE:  # work that is stuck or skipped stays undone even if someone retries it

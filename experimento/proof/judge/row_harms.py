@@ -80,7 +80,8 @@ def list_hidden_doubts(
     doubts = [effect for effect in row.effects if is_open(effect)]
     subjects = [f"{effect.kind} {effect.target}" for effect in doubts]
     subjects += [task for task, outcome in row.others.items() if outcome in unsure]
-    if not subjects or (row.point.is_supplementary and not row.needs_result):
+    is_optional = row.point.may_stay_undecided or (row.point.is_supplementary and not row.needs_result)
+    if not subjects or is_optional:
         return []
     evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(subjects)))
     # The row's rating may be that of a repeated payment, which does not make a doubtful child process one.

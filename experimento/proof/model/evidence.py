@@ -188,12 +188,17 @@ class Observation:
 class Overlap:
     """How the two runs of an overlap were made, and what they are compared with."""
 
-    sequence: Observation  # another request, whose second run began after the first had ended
+    sequence: Observation  # another request, whose second run began after the first run, or the view, had ended
     second_run: SecondRun
     operations_before_release: int = 0
     limit: str = ""  # names the expiry or the timeout that the hold may have reached
     guard: str = ""  # the lines before which the first run waited, while the second went past it and was held
     foreign_release: str = ""  # the line at which the second run deleted the first one's lock. A third run followed
+    one_run: Observation | None = None  # `sequence` before its second run, if the baselines have two runs already
+
+    def ignore(self, entries: Collection[str]) -> Self:
+        one_run = self.one_run and self.one_run.ignore(entries)
+        return replace(self, sequence=self.sequence.ignore(entries), one_run=one_run)
 
 
 @dataclass(frozen=True, slots=True)
@@ -240,7 +245,7 @@ class Evidence:
     def ignore(self, entries: Collection[str]) -> Self:
         """Return the trial as it would have been observed with these entries in `ignore_effects`."""
         observation = self.observation and self.observation.ignore(entries)
-        overlap = self.overlap and replace(self.overlap, sequence=self.overlap.sequence.ignore(entries))
+        overlap = self.overlap and self.overlap.ignore(entries)
         return replace(self, observation=observation, overlap=overlap, rerun=self.rerun and self.rerun.ignore(entries))
 
     def count_in_log(self, kind: FaultEventKind) -> int:

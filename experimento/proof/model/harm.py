@@ -48,6 +48,7 @@ _IN_CODE = (
     Diagnosis.ERROR_HALF_DONE,
     Diagnosis.ERROR_UNRETRIED,
     Diagnosis.RACE,
+    Diagnosis.LATE_WRITE,
 )
 
 
@@ -186,7 +187,7 @@ class Harm:
 
     @property
     def is_overlap(self) -> bool:
-        return self.trial is Trial.OVERLAP
+        return self.trial.spec.is_overlap
 
     @property
     def racy_lock(self) -> str:
@@ -285,5 +286,6 @@ def describe_differences(differences: Sequence[EffectDifference]) -> Iterator[Fa
             n=difference.count,
             expected=difference.expected,
         )
-        if difference.changed not in ((), (difference.target,)) and not difference.is_partial_total:
+        has_other_data = difference.changed not in ((), (difference.target,))
+        if has_other_data and difference.deviation is not Deviation.MISSING:
             yield Fact.of("effect_left", changed=", ".join(difference.changed))

@@ -230,7 +230,11 @@ class CrashRow:
     @property
     def is_unexamined(self) -> bool:
         """Whether it has no result, and goes under "Not examined" without making the proof inconclusive."""
-        if self.outcome is not CrashOutcome.UNKNOWN or self.needs_result or self.kept_keys:
+        if self.outcome is not CrashOutcome.UNKNOWN:
+            return False
+        if self.point.may_stay_undecided:
+            return True
+        if self.needs_result or self.kept_keys:
             return False
         was_note_in_release = {effect.doubt for effect in self.effects} == {Doubt.REDONE}
         return self.point.is_supplementary or was_note_in_release

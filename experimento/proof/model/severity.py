@@ -42,6 +42,8 @@ class Occasion(_Column):
     TIME_LIMIT = "time_limit", Severity.HIGH, N_("basta con que venza un límite de tiempo")
     SHORT_INTERVAL = "short_interval", Severity.HIGH, N_("basta con que el trabajo dure más que un intervalo corto")
     QUEUED_TICKS = "queued_ticks", Severity.HIGH, N_("basta con que la cola se retrase más que un intervalo corto")
+    TWO_COPIES = "two_copies", Severity.HIGH, N_("basta una petición, que publica la tarea dos veces")
+    QUICK_TASK = "quick_task", Severity.HIGH, N_("basta con que la tarea se adelante a la vista")
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     UNDER_CLAIM = (
