@@ -27,7 +27,8 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         return
     wanted = plan._replace(points=[point for point in plan.points if _is_wanted(point, request)])
     omitted = {point for point in wanted.points if request.is_high_only and not can_be_high(point, follower.usual)}
-    results.planned = frozenset(point.task for point in set(wanted.points) - omitted if not point.is_supplementary)
+    optional = {point for point in wanted.points if point.is_supplementary or point.may_stay_undecided}
+    results.planned = frozenset(point.task for point in set(wanted.points) - omitted - optional)
     results.idle_tasks = {point.task for point in plan.points if point.process} - results.planned
     web = follower.web
     if web in request.tasks and web not in wanted.task_names:
@@ -40,7 +41,7 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     results.omitted_trials = len(selected) - len(results.points)
     if any(point.rival for point in selected) and not any(point.rival for point in results.points):
         results.unexamined.append(Fact("low_overlaps"))
-    _drop_impossible_overlaps(follower, results)
+    _drop_impossible_overlaps(follower, request, results)
     if request.is_high_only:
         results.points = list(_add_worker_kills(results.points, follower))
     results.task_names = follower.task_names
@@ -61,16 +62,20 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.unexamined.append(Fact("relay"))
 
 
-def _drop_impossible_overlaps(follower: Follower, results: ProofResults) -> None:
+def _drop_impossible_overlaps(follower: Follower, request: ProofRequest, results: ProofResults) -> None:
     """Leave out the overlaps of the workers that have one slot for their queues, and say how to get two."""
     instances = follower.list_instances()
-    for name in dict.fromkeys(point.process for point in results.points if point.rival and point.process):
+    task_overlaps = [point for point in results.points if point.rival and not point.trial.hits_web]
+    for name in dict.fromkeys(point.process for point in task_overlaps if point.process):
         own_workers = list_workers([instance for instance in instances if instance.process.name == name])
         queues = {queue for worker in own_workers for queue in worker.queues}
         workers = [worker for worker in list_workers(instances) if queues.intersection(worker.queues)]
         if len(workers) == 1 and (workers[0].pool == "solo" or workers[0].concurrency == 1):
-            results.notes.append(Fact.of("one_slot", name=name))
-            results.points = [point for point in results.points if not (point.rival and point.process == name)]
+            impossible = [point for point in task_overlaps if point.process == name]
+            is_optional = request.is_high_only and all(point.may_stay_undecided for point in impossible)
+            facts = results.unexamined if is_optional else results.notes
+            facts.append(Fact.of("one_slot", name=name))
+            results.points = [point for point in results.points if point not in impossible]
 
 
 def _add_worker_kills(points: Sequence[CrashPoint], follower: Follower) -> Iterator[CrashPoint]:
@@ -151,4 +156,4 @@ def select_points(points: Sequence[CrashPoint], tasks: Collection[str]) -> list[
             )
             raise click.BadParameter(message, param_hint="--task")
         chosen.update(matches)
-    return [point for point in points if point.task in chosen]
+    return [point for point in points if point.task in chosen or point.rival_task in chosen]

@@ -6,13 +6,15 @@ from dataclasses import replace
 from functools import cache
 from typing import NamedTuple
 
-from celery_accounting.effects.record import OWN_VALUE, QUERIED, QUERY_PREFIX, Action, EffectKind, Operation
+from celery_accounting.effects.record import OWN_VALUE, QUERIED, QUERY_PREFIX, Action, Effect, EffectKind, Operation
 from celery_accounting.event import Kind
 from experimento.journal.deliveries import Delivery
 from experimento.journal.tasks import SECOND
-from experimento.proof.compare.claims import Claims
-from experimento.proof.compare.usual import UsualRequest
+from experimento.proof.compare.claims import Claims, name_stores
+from experimento.proof.compare.publications import Publications
+from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.model.evidence import Observation
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.recording import (
     WEB,
@@ -21,6 +23,7 @@ from experimento.proof.model.recording import (
     is_cache,
     is_ignored,
     list_effects,
+    list_publications,
     removes_file,
     select_outside_tasks,
 )
@@ -33,6 +36,13 @@ class _CompletedOperation(NamedTuple):
     start: Operation
     end: Operation
     occurrence: int  # 1 for its site's first operation in the run, 2 for the second, and so on
+
+
+class LateWrite(NamedTuple):
+    """A view's write after it has published a task, to where that task or one of its descendants writes too."""
+
+    effect: NextEffect
+    task: str  # the name of the task that writes there
 
 
 class GapFinder:
@@ -91,6 +101,35 @@ class GapFinder:
             earlier = [operation.end for operation in completed if operation.start.time < place.start.time]
             holds.append(self._describe_gap(place, earlier))
         return [hold for hold in holds if hold.where]
+
+    def list_late_writes(self) -> list[LateWrite]:
+        """Return where to hold the view while a task runs. In a loop, only the first such turn counts.
+
+        Any baseline may show one: a conditional write changes nothing if, by chance, the other came first.
+        """
+        first_turns: dict[tuple[str, str], LateWrite] = {}
+        for baseline in self._usual.baselines:
+            for write in self._find_late_writes(baseline):
+                first_turns.setdefault((write.effect.site, write.task), write)
+        return list(first_turns.values())
+
+    def _find_late_writes(self, baseline: Baseline) -> Iterator[LateWrite]:
+        observation = baseline.observation
+        publications = Publications(observation)
+        task_records = [record for record in observation.operations if record.task in observation.own_tasks]
+        web_records = baseline.web_operations
+        ends = {(record.process, record.number): record for record in web_records if record.has_ended}
+        earlier: list[Operation] = []
+        for start, occurrence in _number_starts(web_records):
+            end = ends.get((start.process, start.number), start)
+            stores = name_stores(filter(_may_overwrite, (*start.effects, *end.effects)))
+            published_names = {effect.target for effect in list_publications(earlier)}
+            for record in task_records:
+                if stores & name_stores(record.effects) and publications.name_root(record.task) in published_names:
+                    hold = self._describe_gap(_CompletedOperation(start, end, occurrence), earlier)
+                    yield LateWrite(hold, record.name)
+            if end.effects:
+                earlier.append(end)
 
     def list_error_targets(self, run: Delivery | None) -> list[NextEffect]:
         """Return the effects and reads to fail in a run, or else in the web server.
@@ -287,6 +326,13 @@ def _pair_starts_with_ends(records: Sequence[Operation]) -> Iterator[_CompletedO
     for start, occurrence in _number_starts(records):
         if end := ends.get((start.process, start.number)):
             yield _CompletedOperation(start, end, occurrence)
+
+
+def _may_overwrite(effect: Effect) -> bool:
+    """An append or an `INCR` keeps what is there, and a lock file holds no result. An `INSERT` may be an upsert."""
+    if effect.kind is EffectKind.FILE and Guess.LOCK_FILE.fits(effect.target):
+        return False
+    return effect.kind is EffectKind.SQL or effect.action is not Action.ADD
 
 
 def _is_exempt(operation: Operation) -> bool:

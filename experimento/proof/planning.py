@@ -11,6 +11,7 @@ from celery_accounting.faults import Fault
 from experimento.causes.trials import Situation, Trial, Victim
 from experimento.journal.deliveries import Deliveries, Delivery
 from experimento.journal.workers import Worker
+from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival
@@ -45,6 +46,7 @@ def plan_crashes(
     for name, runs in _group_runs(events).items():
         process, worker = _find_worker(runs, workers)
         is_prefork = worker is not None and worker.pool == "prefork"
+        copies = _list_copies(usual, runs) if usual else []
         for run, attempt, call in _choose_attempts(runs) + _choose_later_calls(runs):
             gaps = finder.list_task_gaps(run) if finder else ()
             for step, effect in _list_places(RunShape.of(run, events), gaps):
@@ -53,7 +55,10 @@ def plan_crashes(
             if usual and finder:
                 place = CrashPoint(name, CrashStep.EFFECT, Trial.TASK_ERROR, attempt, process, call)
                 points += _plan_errors(place, finder.list_error_targets(run))
-                points += plan_overlaps(usual, interval, replace(place, trial=Trial.OVERLAP), run)
+                overlaps = plan_overlaps(usual, interval, replace(place, trial=Trial.OVERLAP), run)
+                points += [overlap for overlap in overlaps if overlap.rival is Rival.TICK or run not in copies]
+        if finder and copies:
+            points += _plan_copy_overlaps(finder, copies, process)
     return points
 
 
@@ -71,12 +76,28 @@ def plan_overlaps(usual: UsualRequest, interval: float, place: CrashPoint, run: 
     yield from (replace(hold, rival=Rival.TICK, interval=interval) for hold in holds)
 
 
+def _list_copies(usual: UsualRequest, runs: Sequence[Delivery]) -> list[Delivery]:
+    """Return those first attempts of one task that share their arguments with another, if every request has such."""
+    groups = [Publications(baseline.observation).group_copies(runs[0].name) for baseline in usual.baselines]
+    copy_ids = {task for group in groups[-1] for task in group} if all(groups) else set()
+    return [run for run in runs if run.task in copy_ids and run.attempt == 1]
+
+
+def _plan_copy_overlaps(finder: GapFinder, copies: Sequence[Delivery], process: str) -> list[CrashPoint]:
+    """Return the overlaps of two copies. Either may have found the work done, so plan from the one that did most."""
+    holds = max(map(finder.list_holds, copies), key=len)
+    place = CrashPoint(copies[0].name, CrashStep.EFFECT, Trial.COPY_OVERLAP, process=process, rival=Rival.COPY)
+    return [replace(place, effect=hold) for hold in holds]
+
+
 def plan_web_faults(process: str, finder: GapFinder) -> list[CrashPoint]:
-    """Return the crashes of the web server's `[[process]]` between its effects, and each way to make one fail."""
+    """Return the crashes of the web server's `[[process]]` between its effects, its errors and its overlaps."""
     place = CrashPoint(process, CrashStep.EFFECT, Trial.WEB_ERROR, process=process)
     trials = [trial for trial in Trial if trial.hits_web and trial.is_crash]
     crashes = [replace(place, trial=trial, effect=gap) for gap in finder.list_web_gaps() for trial in trials]
-    return [*crashes, *_plan_errors(place, finder.list_error_targets(None))]
+    hold = replace(place, trial=Trial.WEB_OVERLAP, rival=Rival.OWN_TASK)
+    overlaps = [replace(hold, effect=write.effect, rival_task=write.task) for write in finder.list_late_writes()]
+    return [*crashes, *_plan_errors(place, finder.list_error_targets(None)), *overlaps]
 
 
 def _plan_errors(place: CrashPoint, targets: Sequence[NextEffect]) -> Iterator[CrashPoint]:

@@ -86,6 +86,7 @@ _RIVALS = {
     Rival.TICK: N_("el tic siguiente"),
     Rival.REQUEST: N_("la de otra petición"),
     Rival.REDELIVERY: N_("una reentrega"),
+    Rival.COPY: N_("su otra copia"),
 }
 _SECOND_RUNS = {
     SecondRun.WAITED: N_("la segunda ejecución espera"),
@@ -145,6 +146,11 @@ def _describe_failed_rival(overlap: OverlapResult) -> str:
     """Say that one of two runs raised and did no harm, as when it hits a unique key."""
     error = clean(overlap.failure.partition(": ")[0], 120)
     return _("de dos ejecuciones a la vez, una falla con `{error}`, y el trabajo se hace bien", error=error)
+
+
+def explain_unexamined_overlap(row: CrashRow) -> str:
+    """Say why an overlap has no result: its own reason, or else the effects that are in doubt."""
+    return row.why or "; ".join(list_main_differences(row)[:_MAX_DIFFERENCES])
 
 
 def list_overlap_notes(row: CrashRow) -> list[str]:
@@ -330,6 +336,12 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
     doubtful = _DOUBTFUL_AFTER_ERROR if is_error else _DOUBTFUL_DEVIATIONS
     if difference.deviation in doubtful:
         return effect if difference.doubt in _SEEN_DOUBTS else _(doubtful[difference.deviation], effect=effect)
+    if difference.is_wiped:
+        return _("la vista sobrescribe {effect}", effect=effect)
+    return _describe_count(difference, effect)
+
+
+def _describe_count(difference: EffectDifference, effect: str) -> str:
     if not difference.count:
         return _("falta {effect}", effect=effect)
     if not difference.expected:
@@ -402,6 +414,6 @@ def list_point_cells(point: CrashPoint) -> PointCells:
     if effect := point.effect:
         step = _("antes del efecto {n}: {effect}", n=effect.number, effect=format_effect(effect))
     if point.rival:
-        return PointCells(task, step, _("solape con {rival}", rival=_(_RIVALS[point.rival])))
+        return PointCells(task, step, _("solape con {rival}", rival=point.rival_task or _(_RIVALS[point.rival])))
     victim = _(point.trial.spec.title) if point.trial.is_fault else ABSENT
     return PointCells(task or ABSENT, step, victim)

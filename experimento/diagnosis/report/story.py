@@ -57,6 +57,13 @@ _SIMULTANEOUS_STARTS = {
     Rival.TICK: N_("si dos tics que esperaban en la cola empiezan a la vez"),
     Rival.REQUEST: N_("si las tareas de dos peticiones empiezan a la vez"),
     Rival.REDELIVERY: N_("si dos copias del mensaje empiezan a la vez"),
+    Rival.COPY: N_("si las dos copias que publica una petición empiezan a la vez"),
+}
+_OVERLAPS = {
+    Rival.REQUEST: N_("si otra petición publica la tarea mientras se ejecuta"),
+    Rival.REDELIVERY: N_("si el mensaje se entrega otra vez mientras la tarea se ejecuta"),
+    Rival.COPY: N_("si coinciden las dos copias que una petición publica con los mismos argumentos"),
+    Rival.OWN_TASK: N_("si la tarea termina antes de esa escritura de la vista"),
 }
 _REACTIONS = {
     HarmKind.REPEATED: N_("Sigue un reintento."),
@@ -73,8 +80,10 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
     if not (harm.row and harm.effects and harm.is_crash_outcome):
         return ""
     if harm.is_overlap:
-        told_lines = [list_lines(harm.gap)] if harm.gap and not harm.racy_lock else []
         occasion = _("Ocurre {occasion}.", occasion=describe_overlap_occasion(harm))
+        if harm.gap and harm.trigger.rival_task:
+            return " ".join([*_tell_late_write(harm, harm.gap, report), occasion])
+        told_lines = [list_lines(harm.gap)] if harm.gap and not harm.racy_lock else []
         return " ".join([_tell_overlap(harm, report), *_tell_result(harm, report, told_lines), occasion])
     sentences = []
     if earlier := _find_earlier_effect(harm, report):
@@ -93,7 +102,7 @@ def tell_story(harm: Harm, report: DiagnosisReport) -> str:
 
 
 def describe_overlap_occasion(harm: Harm) -> str:
-    """Say when two runs of a task overlap in production."""
+    """Say when two runs of a task, or a task and its view, overlap in production."""
     point = harm.trigger
     if harm.racy_lock:
         return _(_SIMULTANEOUS_STARTS[point.rival or Rival.REDELIVERY])
@@ -101,9 +110,7 @@ def describe_overlap_occasion(harm: Harm) -> str:
         return _("si espera en su cola más que el intervalo de {time}", time=spoken(point.interval))
     if point.rival is Rival.TICK:
         return _("si una ejecución dura más que su intervalo de {time}", time=spoken(point.interval))
-    if point.rival is Rival.REQUEST:
-        return _("si otra petición publica la tarea mientras se ejecuta")
-    return _("si el mensaje se entrega otra vez mientras la tarea se ejecuta")
+    return _(_OVERLAPS[point.rival or Rival.REDELIVERY])
 
 
 def list_earlier_effects(harm: Harm, report: DiagnosisReport) -> list[RequestEffect]:
@@ -200,6 +207,24 @@ def _tell_overlap(harm: Harm, report: DiagnosisReport) -> str:
         task=task,
         action=_describe_action(harm.gap, report),
     )
+
+
+def _tell_late_write(harm: Harm, write: NextEffect | RequestEffect, report: DiagnosisReport) -> Iterator[str]:
+    result = next((effect for effect in harm.effects if effect.is_wiped), harm.effects[0])
+    values = {"task": _name_task(result.task), "result": _describe_action(result, report)}
+    yield _(
+        "{view} publica una tarea, y después {action}.",
+        view=_name_task(harm.trigger.task),
+        action=_describe_action(write, report),
+    )
+    if not result.is_wiped:
+        yield _("Entre ambos pasos se ejecuta {task}, que no encuentra esos datos, y nunca {result}.", **values)
+        return
+    yield _("Entre ambos pasos, {task} {result} y termina.", **values)
+    if columns := dict.fromkeys(name for effect in harm.effects for name in effect.changed):
+        yield _("Así que la vista sobrescribe ese resultado en `{changed}`.", changed=clean(", ".join(columns), 300))
+    else:
+        yield _("Así que la vista sobrescribe ese resultado.")
 
 
 def _tell_next_tick(harm: Harm, tick: NextTick) -> str:

@@ -14,6 +14,7 @@ from typing import Any, Self
 from celery_accounting import faults, pause
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import SUFFIX as EFFECTS_SUFFIX
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.targets import hash_effect_name
 from celery_accounting.publisher_record import SUFFIX as PUBLISHER_SUFFIX
 from comun import files
@@ -94,6 +95,15 @@ class PauseControl:
         """Ask for a pause before an effect of the task with this id. An empty `task` means a web request."""
         token = secrets.token_hex(8)  # a process counts the occurrences anew for each token
         self.request(pause.EFFECT, task=task, site=effect.site, occurrence=effect.occurrence, token=token)
+
+    def request_write(self, effect: NextEffect) -> None:
+        """Ask for a pause before a web request's write. In a transaction, it precedes the statement and its locks."""
+        place = {"site": effect.site, "occurrence": effect.occurrence, "is_early": effect.kind is EffectKind.SQL}
+        self.request(pause.EFFECT, task="", token=secrets.token_hex(8), **place)
+
+    def release_parked(self, tasks: Iterable[str]) -> None:
+        """Let the parked tasks with these ids run. Raises OSError."""
+        self._write(f"pause-{pause.PARKED}.released", "\n".join(tasks))
 
     def advance_run(self, step: str, task: str, effect: NextEffect | None) -> None:
         """Let one of two paused runs go on, to a later effect or to its end. `task` is the first run's id."""

@@ -27,6 +27,12 @@ _LONG_TICK = 3_600.0  # seconds that a tick with one of `[app] long_tasks` may t
 _OWN_SERVICES = (EffectKind.SQL, EffectKind.REDIS, EffectKind.PUBLISH, EffectKind.FILE)
 _IN_BODY = (CrashStep.STARTED, CrashStep.EFFECT, CrashStep.FINISHED)
 _MESSAGES = (EffectKind.MAIL, EffectKind.HTTP, EffectKind.PUBLISH)
+_OVERLAP_OCCASIONS = {
+    Rival.REQUEST: Occasion.TWO_REQUESTS,
+    Rival.REDELIVERY: Occasion.REDELIVERY,
+    Rival.COPY: Occasion.TWO_COPIES,
+    Rival.OWN_TASK: Occasion.QUICK_TASK,
+}
 
 
 class Payment(NamedTuple):
@@ -68,15 +74,13 @@ def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:
     if usual is None:
         return Occasion.UNKNOWN
     if point.rival:
-        return _find_overlap_occasion(point, usual)
+        return _find_tick_occasion(point, usual) if point.rival is Rival.TICK else _OVERLAP_OCCASIONS[point.rival]
     if point.fault and point.effect:
         return _find_error_occasion(point, point.effect, usual)
     return _find_kill_occasion(point, usual)
 
 
-def _find_overlap_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
-    if point.rival is not Rival.TICK:
-        return Occasion.TWO_REQUESTS if point.rival is Rival.REQUEST else Occasion.REDELIVERY
+def _find_tick_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
     declared = usual.declared.is_long_by_task
     measured_work = min(
         sum(_measure_run(run) for run in _list_runs(baseline) if run.name not in declared)

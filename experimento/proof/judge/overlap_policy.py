@@ -25,9 +25,13 @@ from experimento.proof.model.row import OverlapResult, SecondRun
 def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analysis:
     """Keep the differences from one run that two runs in sequence do not have."""
     overlap = cast("Overlap", analysis.evidence.overlap)
+    usual = request.usual
+    if overlap.one_run:  # the baselines have two copies, which may have raced
+        usual = replace(usual, baselines=[replace(usual.last, observation=overlap.one_run)])
+        analysis = replace(analysis, baselines=usual.reference.recordings)
 
     def compare(observation: Observation) -> Analysis:
-        observed = ObservedRequest(request.usual, observation)
+        observed = ObservedRequest(usual, observation)
         differences = observed.compare(analysis.evidence.crash, excused=analysis.excused_names)
         return replace(analysis, effects=observed.recording.effects, differences=differences)
 
@@ -42,7 +46,7 @@ def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analy
         races = [total, *(doubt for doubt in races if doubt.where != total.where)]
     return replace(
         together,
-        differences=races or _list_shared_blind_spots(together, request),
+        differences=races or _list_shared_blind_spots(together, usual.last.observation),
         repeats_in_sequence=any(map(_has_copies, surpluses)),
     )
 
@@ -62,6 +66,9 @@ def decide(analysis: Analysis) -> Verdict:
     if overlap.second_run is SecondRun.CUT_SHORT and not harms:
         why = _("una caducidad o un límite de tiempo no dejó esperar a la segunda ejecución. Alárguelo para la prueba")
         return Verdict(HarmKind.UNDECIDED, why=why)
+    has_only_doubts = bool(effects) and not any(effect.deviation.is_harm for effect in effects)
+    if has_only_doubts and analysis.point.may_stay_undecided:
+        return Verdict(HarmKind.UNDECIDED, effects=effects)
     harmless = HarmKind.FAILED_VISIBLY if failure else HarmKind.NONE
     return Verdict(
         harms[0].kind if harms else harmless,
@@ -151,7 +158,7 @@ def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: A
     return len(effects) > len(in_sequence) and not is_in_every_run
 
 
-def _list_shared_blind_spots(together: Analysis, request: ObservedRequest) -> list[EffectDifference]:
+def _list_shared_blind_spots(together: Analysis, one_run: Observation) -> list[EffectDifference]:
     """Two runs use psycopg directly. They do so in sequence too, but nothing shows that they leave the same data."""
 
     def count_runs(unseen: EffectDifference, observation: Observation) -> int:
@@ -159,8 +166,8 @@ def _list_shared_blind_spots(together: Analysis, request: ObservedRequest) -> li
         return len({record.run for record in own for effect in record.effects if effect.target == unseen.target})
 
     blind_spots = [difference for difference in together.differences if not difference.kind.is_seen]
-    usual = request.usual.last.observation
-    return [unseen for unseen in blind_spots if count_runs(unseen, request.observation) > count_runs(unseen, usual)]
+    two_runs = cast("Observation", together.evidence.observation)
+    return [unseen for unseen in blind_spots if count_runs(unseen, two_runs) > count_runs(unseen, one_run)]
 
 
 def _list_lost_updates(together: Analysis, sequence: Analysis) -> Iterator[EffectDifference]:

@@ -13,7 +13,7 @@ from experimento.causes.model import Fact
 from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge import crash_policy, error_policy, overlap_policy
+from experimento.proof.judge import crash_policy, error_policy, late_write_policy, overlap_policy
 from experimento.proof.judge.continuation import add_stale_locks, blame_held_locks, blame_long_claim, may_claim_lapse
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
@@ -38,12 +38,13 @@ class Policy(NamedTuple):
 CRASH_POLICY = Policy(crash_policy.compare_whole_request, crash_policy.decide)
 ERROR_POLICY = Policy(separate_handlers, error_policy.decide)
 OVERLAP_POLICY = Policy(overlap_policy.compare_with_sequence, overlap_policy.decide)
+LATE_WRITE_POLICY = Policy(late_write_policy.compare_orders, late_write_policy.decide)
 
 
 def choose_policy(evidence: Evidence) -> Policy:
     """Return the policy for a trial's kind of fault. A request without a fault is judged like a crashed one."""
     if evidence.overlap:
-        return OVERLAP_POLICY
+        return LATE_WRITE_POLICY if evidence.point.trial.hits_web else OVERLAP_POLICY
     return ERROR_POLICY if evidence.point.trial.spec.is_error else CRASH_POLICY
 
 

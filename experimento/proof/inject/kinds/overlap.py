@@ -20,11 +20,12 @@ from celery_accounting.faults import FaultEventKind
 from comun.config.durations import spoken
 from comun.i18n.language import _
 from comun.secrets import mask
-from experimento.journal.deliveries import is_final_failure
+from experimento.journal.deliveries import Delivery, is_final_failure
 from experimento.journal.tasks import SECOND
 from experimento.proof.compare.claims import Claims, is_deletion, list_lifetimes
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext
+from experimento.proof.inject.pauses import PauseStatus
 from experimento.proof.inject.task_crasher import TaskHolder, find_worker
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
@@ -137,23 +138,45 @@ class Overlapper(TaskHolder):
 
     def _crash_request(self, point: CrashPoint, probe: Probe, guards: _Guards = ()) -> Callable[[], Evidence]:
         try:
-            reserved = self._pause_at_reservation(point, probe)
-            task = reserved.task
+            reserved = self._reserve_first_run(point, probe)
             _instance, worker = find_worker(self._follower.list_instances(), reserved.process)
+            crash = Crash(point, reserved.task, worker, has_begun=True, has_returned=True)
             # Nothing fails, but the retry of a run that was turned away is brought forward.
-            token = self._control.request_fault(task, _drop_hold(point), self._watcher.usual.list_polling_tasks())
-            crash = Crash(point, task, worker, has_begun=True, has_returned=True)
+            polling_tasks = self._watcher.usual.list_polling_tasks()
+            token = self._control.request_fault(self._get_hurried_task(crash), _drop_hold(point), polling_tasks)
             if point == _drop_hold(point):
                 evidence = self._run_in_sequence(crash, probe)
             else:
                 evidence = self._run_at_once(crash, probe, token, guards)
         finally:
-            self._control.clear()
+            self._end_pauses(probe)
         return lambda: evidence
 
-    def _run_in_sequence(self, crash: Crash, probe: Probe) -> Evidence:
+    def _reserve_first_run(self, point: CrashPoint, probe: Probe) -> PauseStatus:
+        return self._pause_at_reservation(point, probe)
+
+    def _get_hurried_task(self, crash: Crash) -> str:
+        """Return the id of the task from which the second run descends."""
+        return crash.task
+
+    def _start_first_run(self, crash: Crash) -> None:
         self._control.release(pause.RESERVED)
-        probe.wait(probe.has_settled)
+
+    def _end_pauses(self, probe: Probe) -> None:
+        self._control.clear()
+
+    def _has_settled(self, probe: Probe) -> bool:
+        return probe.has_settled()
+
+    def _list_unended(self, probe: Probe) -> list[Delivery]:
+        return probe.unended_deliveries
+
+    def _have_others_ended(self, crash: Crash, probe: Probe) -> bool:
+        return len(self._list_unended(probe)) <= 1 and not _is_other_running(crash, probe)
+
+    def _run_in_sequence(self, crash: Crash, probe: Probe) -> Evidence:
+        self._start_first_run(crash)
+        probe.wait(partial(self._has_settled, probe))
         self._start_second_run(crash, probe)
         return self._collect_evidence(crash, probe)
 
@@ -164,12 +187,12 @@ class Overlapper(TaskHolder):
         stops = [*guards, crash.point.effect]
         if stops[0]:
             self._control.request_effect(crash.task, stops[0])
-            self._control.release(pause.RESERVED)
+            self._start_first_run(crash)
             self._wait_for_pause(step, probe)
         hold = self._measure_hold(crash, probe, token, has_guards=bool(guards))
         limit = self._find_limit(hold)
         patience = min(self._follower.request_seconds + _MARGIN, (hold.find_deadline(limit) - time.time()) / 2)
-        probe.wait(lambda: _have_others_ended(crash, probe), patience)
+        probe.wait(partial(self._have_others_ended, crash, probe), patience)
 
         if guards:
             self._control.advance_run(pause.SECOND, crash.task, stops[1])
@@ -221,6 +244,7 @@ class Overlapper(TaskHolder):
         probe = hold.probe
         deadline = hold.find_deadline(limit)
         began = time.monotonic()
+        has_other_ended = partial(self._have_others_ended, crash, probe)
 
         def has_retried() -> bool:
             return any(event.kind is FaultEventKind.HURRIED for event in self._control.read_fault_log(hold.token))
@@ -229,17 +253,17 @@ class Overlapper(TaskHolder):
             return min(probe.silence, time.monotonic() - began) > _SLOWDOWN * hold.lead + margin
 
         def is_over() -> bool:
-            return _have_others_ended(crash, probe) or has_retried() or has_been_silent(_MARGIN)
+            return has_other_ended() or has_retried() or has_been_silent(_MARGIN)
 
         probe.wait(lambda: is_over() or self._control.are_two_held() or time.time() > deadline)
         if self._control.are_two_held():
             return SecondRun.WAITED
         if has_retried():
             return SecondRun.RETRIED
-        if _have_others_ended(crash, probe):
+        if has_other_ended():
             return SecondRun.ENDED
         if not _is_other_running(crash, probe) and time.time() < deadline:  # the tick ran, and its child is queued
-            if not probe.wait(lambda: _is_other_running(crash, probe) or _have_others_ended(crash, probe), _SLOT_WAIT):
+            if not probe.wait(lambda: _is_other_running(crash, probe) or has_other_ended(), _SLOT_WAIT):
                 raise _make_slot_error()
             return self._follow_other_run(hold, limit)
         return SecondRun.WAITED if has_been_silent(_MIN_MARGIN) else SecondRun.CUT_SHORT
@@ -262,7 +286,7 @@ class Overlapper(TaskHolder):
         return publish_copy(self._system, crash, task_id)
 
     def _collect_evidence(self, crash: Crash, probe: Probe) -> Evidence:
-        if not probe.wait(probe.has_settled):
+        if not probe.wait(partial(self._has_settled, probe)):
             return Evidence(crash, probe.id, has_ended=False)
         return Evidence(crash, probe.id, observation=self._watcher.observe(probe, with_relayed=False))
 
@@ -287,10 +311,6 @@ def _drop_hold(point: CrashPoint) -> CrashPoint:
 def _is_other_running(crash: Crash, probe: Probe) -> bool:
     held_runs = 1 if crash.point.effect else 0
     return probe.count_open_runs() > held_runs
-
-
-def _have_others_ended(crash: Crash, probe: Probe) -> bool:
-    return len(probe.unended_deliveries) <= 1 and not _is_other_running(crash, probe)
 
 
 def _trace_guard(guard: NextEffect, sequence: Observation) -> str:

@@ -1,0 +1,165 @@
+"""Hold a view before a write until the task that it has published ends. Another request lets the view write first.
+
+In both, the task waits until the view has got to its write. A view that never does so is waiting for the task.
+"""
+
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import cast
+
+from celery_accounting import pause
+from celery_accounting.event import Event, Kind
+from comun.i18n.language import _
+from comun.secrets import mask
+from experimento.journal.deliveries import is_final, is_final_failure
+from experimento.proof.compare.publications import Publications
+from experimento.proof.gaps import count_turns
+from experimento.proof.inject.crasher import CrashContext, Crasher
+from experimento.proof.judge.occasion import measure_task
+from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
+from experimento.proof.model.names import Guess
+from experimento.proof.model.points import CrashPoint, NextEffect
+from experimento.proof.model.row import SecondRun
+from experimento.proof.observe.effects import EffectWatcher
+from experimento.proof.observe.probe import CONFIRMATION, Probe
+from experimento.proof.observe.sending import Missed, Reply
+
+# A task counts as waiting for the view once it has run this much longer than usual.
+_SLOWDOWN = 1.2
+_MARGIN = 2.5  # seconds; within SQLite's default timeout of 5
+_LONGEST_HOLD = 20.0  # seconds; by default, gunicorn kills a view after 30
+
+
+class _ViewWaits(Missed):
+    """Raised when a view does not get to its write while its task is held."""
+
+
+class WebOverlapper(Crasher):
+    max_misses = 2
+
+    def __init__(self, context: CrashContext) -> None:
+        super().__init__(context)
+        self._watcher = cast("EffectWatcher", context.follower.watcher)  # these overlaps are planned from its effects
+
+    def crash(self, point: CrashPoint) -> Evidence:
+        if why := self._explain_impossible_hold(point):
+            return Evidence(Crash(point), why=why)
+        view_first = self._crash_with_retries(point, partial(self._race_request, point, None))
+        if view_first.observation is None:
+            return view_first
+        task_first = self._crash_with_retries(point, partial(self._race_request, point, view_first.observation))
+        return replace(task_first, seconds=view_first.seconds + task_first.seconds)
+
+    def _explain_impossible_hold(self, point: CrashPoint) -> str:
+        """Return why the baselines rule a hold out, or ""."""
+        if cast("NextEffect", point.effect).follows_early_publication:
+            return _("la tarea se publica antes del commit, y esperaría la transacción de la vista")
+        if Publications(self._watcher.usual.last.observation).is_delayed(point.rival_task):
+            return _("la tarea tiene un `countdown` o una `eta`")
+        if self._estimate_hold(point) > self._longest_hold:
+            return _("la tarea dura más de lo que puede esperar la vista")
+        return ""
+
+    def _estimate_hold(self, point: CrashPoint) -> float:
+        return _SLOWDOWN * measure_task(point.rival_task, self._watcher.usual) + _MARGIN
+
+    @property
+    def _longest_hold(self) -> float:
+        """The seconds for which a view can wait before its client or its server gives it up."""
+        return min(_LONGEST_HOLD, max(self._system.tables.require.deadline - 1.0, 0.0))
+
+    def _race_request(self, point: CrashPoint, view_first: Observation | None, probe: Probe) -> Callable[[], Evidence]:
+        """Send one request. Its view goes first, unless that order has been observed already. Raises Missed."""
+        with ThreadPoolExecutor(max_workers=1) as client:
+            response = None
+            try:
+                self._control.request(pause.RESERVED, name=point.rival_task, attempt=1)
+                self._control.request_write(cast("NextEffect", point.effect))
+                response = client.submit(probe.send_untracked)
+                task = self._wait_for_both(probe, response)
+                if view_first:
+                    second_run = self._let_task_end(point, task, probe)
+                    probe.mark_crash()
+                else:
+                    probe.mark_crash()
+                    self._let_view_write(point, probe, response)
+            except Missed as exc:
+                self._control.clear()
+                probe.track(cast("Future[Reply]", response).result())
+                if not isinstance(exc, _ViewWaits):
+                    raise
+                probe.wait(probe.has_settled)
+                return partial(Evidence, Crash(point), why=str(exc))
+            finally:
+                self._control.clear()
+        evidence = self._collect_evidence(point, task, probe, response.result())
+        if view_first and evidence.observation:
+            evidence = replace(evidence, overlap=Overlap(view_first, second_run))
+        return lambda: evidence
+
+    def _wait_for_both(self, probe: Probe, response: Future[Reply]) -> str:
+        """Wait until the view and its task are both held, and return the task's id. Raises Missed."""
+
+        def are_both_held() -> bool:
+            return all(map(self._control.read_status, (pause.RESERVED, pause.EFFECT)))
+
+        probe.wait(are_both_held, min(self._follower.request_seconds + CONFIRMATION, self._longest_hold / 2))
+        task = self._control.read_status(pause.RESERVED)
+        if not task:
+            raise Missed(_("la tarea no llegó a su trabajador con la vista detenida"))
+        if self._control.read_status(pause.EFFECT):
+            return task.task
+        if response.done() and response.result().looks_successful:
+            raise Missed(_("la petición no llegó a este efecto en el servidor web del archivo"))
+        raise _ViewWaits(_("la vista espera a la tarea antes de escribir"))
+
+    def _let_view_write(self, point: CrashPoint, probe: Probe, response: Future[Reply]) -> None:
+        """Release the view, and give it time to end. Its response may wait for the task, or precede its write."""
+        site = cast("NextEffect", point.effect).site
+        self._control.release(pause.EFFECT)
+        probe.wait(lambda: response.done() and count_turns(probe.operations, site), CONFIRMATION)
+
+    def _let_task_end(self, point: CrashPoint, task: str, probe: Probe) -> SecondRun:
+        """Release the task, and wait until it ends, asks for a retry, or seems to be waiting for the view."""
+        deadline = probe.sent_at + self._longest_hold
+
+        def list_events() -> list[Event]:
+            return [event for event in probe.new_events if event.task == task]
+
+        def list_ends() -> list[Event]:
+            return [event for event in list_events() if is_final(event) or event.kind == Kind.RETRIED]
+
+        self._control.release(pause.RESERVED)
+        probe.wait(lambda: any(event.kind == Kind.STARTED for event in list_events()), deadline - time.time())
+        patience = min(self._estimate_hold(point), deadline - time.time())
+        if not probe.wait(lambda: list_ends() and not probe.has_open_run([task]), patience):
+            return SecondRun.WAITED
+        end = list_ends()[0]
+        if end.kind == Kind.RETRIED:
+            return SecondRun.RETRIED
+        has_timed_out = is_final_failure(end) and Guess.TIMEOUT_ERROR.fits(end.detail)
+        return SecondRun.WAITED if has_timed_out else SecondRun.ENDED
+
+    def _collect_evidence(self, point: CrashPoint, task: str, probe: Probe, reply: Reply) -> Evidence:
+        """Wait for the rest of a request whose pauses are over. Raises Missed if another client interfered."""
+        if not reply.is_accepted:  # as when the view's transaction finds that the task has changed its row
+            self._watcher.wait_for_tasks(probe)
+            error = reply.describe_failure(self._watcher.usual_probe.reply or reply) or "?"
+            why = _("con la vista detenida, la petición falló con {error}", error=error)
+            return Evidence(Crash(point), why=why)
+        probe.track(reply)
+        if not probe.wait(probe.has_settled):
+            return Evidence(Crash(point), has_ended=False)
+        self._follower.wait_for_late_effects(probe)
+        if task not in probe.trace.tasks or self._watcher.has_overlap(probe):
+            raise Missed(_("el servidor web atendió a otro cliente a la vez"))
+        failures = self._list_failures(probe)
+        failure = mask(failures[0].detail or failures[0].kind).partition(": ")[0] if failures else ""
+        observation = self._watcher.observe(probe, with_relayed=False)
+        return Evidence(Crash(point), probe.id, observation=observation, failure=failure)
+
+
+CRASHER = WebOverlapper
