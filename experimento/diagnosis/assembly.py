@@ -18,9 +18,10 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.row_harms import drop_isolation_doubts, drop_lone_abandoned_lock
 from experimento.proof.model.points import Doubt, name_effect
 from experimento.proof.model.severity import Severity
+from experimento.proof.wording import explain_unexamined_overlap, format_point
 from experimento.system.reading import System
 
-_DOUBTS = ("undecided_errors", "unread_repeat")
+_DOUBTS = ("undecided_errors", "undecided_overlap", "unread_repeat")
 
 
 def add_usual_effects(
@@ -79,6 +80,11 @@ def set_aside_unexamined(report: DiagnosisReport) -> DiagnosisReport:
     """List under "Not examined" the doubts that count only with `--severity high`."""
     unexamined = [fact for fact in report.unexamined if fact.code not in _DOUBTS]  # a replay has the old ones
     unexamined += [*list_unexamined_errors(report.error_rows), *_list_unread_repeats(report)]
+    unexamined += [
+        Fact.of("undecided_overlap", point=format_point(row.point), why=explain_unexamined_overlap(row))
+        for row in report.overlap_rows
+        if row.is_unexamined
+    ]
     rows = report.crashes
     if not report.is_high_only:
         rows = tuple(drop_lone_abandoned_lock(drop_isolation_doubts(row)) for row in rows)

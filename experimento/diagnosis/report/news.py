@@ -173,7 +173,10 @@ class _Search:
         rows = [
             row for row in self._report.overlap_rows if (row.point.task, row.point.rival) == (point.task, point.rival)
         ]
-        return bool(rows) and not any(_leaves_in_doubt(row, harm) for row in rows)
+        if point.may_stay_undecided and not rows:  # a fix may remove the second copy, or the view's late write
+            lacks_trials = any(fact.code in (*_OMISSIONS, "one_slot") for fact in self._report.unexamined)
+            return self._report.with_overlaps and not (self._report.is_partial or lacks_trials)
+        return bool(rows) and not any(_leaves_in_doubt(row, harm) or row.is_unexamined for row in rows)
 
 
 def _list_similar_sites(report: DiagnosisReport, point: CrashPoint) -> list[str]:

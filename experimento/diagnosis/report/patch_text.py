@@ -144,6 +144,11 @@ SENTENCES = {
         "menor que `SERIALIZABLE`."
     ),
     "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),
+    "undecided_overlap": N_("El solape «{point}»: {why}."),
+    "one_slot": N_(
+        "El solape de las dos copias que publica la petición, porque `{name}` solo ejecuta una tarea a la vez. "
+        "Arránquelo con `--concurrency 2` y un pool que no sea `solo`."
+    ),
     "no_web_errors": N_(
         "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "
         "celery_accounting 1.8 o posterior."
