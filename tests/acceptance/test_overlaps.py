@@ -11,7 +11,7 @@ import pytest
 from experimento.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
 from tests.support.races.cases import Case, make_case
-from tests.support.races.deployment import deploy_races, prove_variant
+from tests.support.races.deployment import VIEW_TASKS, deploy_races, prove_variant, prove_view
 from tests.support.recordings import mark_recorded
 from tests.support.seeds import read_seeds
 from tests.support.servers import redis_server
@@ -62,6 +62,23 @@ PAYMENT = Case("payment", "check_work_mark", work=("call",))
 UNSEEN = {Case("unseen", "none"): Exit.INCONCLUSIVE, Case("unseen_once", "conditional_update"): Exit.MET}
 SLOW_CHILD = Case("slow", "check_work_mark", trigger="child")
 DAILY = REMINDER._replace(name="daily")
+HIGH_OVERLAPS = ("--overlaps", "--severity", "high")
+RACING_COPIES = ["copies", "delayed_copy", "copies_among_others", "copies_of_task", "badly_locked_copies"]
+LATE_WRITES = {  # each with a text of its report
+    "wiped_in_transaction": "So the view overwrites that result in `orders.state`.",  # the task is usually slower
+    "wiped_every_time": "So the view overwrites that result in `orders.state`.",  # the baselines are wiped too
+    "wiped_by_save": "save(update_fields=",
+    "wiped_in_child": "`convert` writes to `orders`",
+    "wiped_key": "runs `SET state:*` in Redis",
+    "wiped_field": "runs `HSET order:*` in Redis",
+    "wiped_file": "So the view overwrites that result.",
+    "skipped": "does not find that data",
+}
+UNHELD_VIEWS = {
+    "delayed": "the task has a `countdown` or an `eta`",
+    "locked": "it may be waiting for the view's lock or transaction",
+    "awaited": "the view waits for the task before it writes",
+}
 
 
 def each_case(cases, live=()):
@@ -80,6 +97,7 @@ def races(tmp_path_factory):
     sources.append(PAYMENT.source.replace('"call"', '"charges"'))
     sources.append(SLOW_CHILD.source.replace("send_mail(job)", "time.sleep(0.3); send_mail(job)"))
     sources += [case.source.replace("send_mail(job)", 'os.system("true")') for case in UNSEEN]
+    sources.append(VIEW_TASKS)
     with deploy_races(tmp_path_factory.mktemp("races"), sources) as races:
         yield races
 
@@ -182,6 +200,62 @@ def test_the_two_copies_after_a_lost_answer_from_the_broker_run_in_sequence(race
     assert {races.count_work(SLOW_CHILD, row.request)["mail"] for row in rows} == {1}
     assert not any(row.findings for row in rows), races.output
     assert "--overlaps" in races.output
+
+
+@pytest.mark.parametrize("view", mark_recorded(RACING_COPIES, but=["copies"]))
+def test_two_copies_that_one_request_publishes_are_a_high_race(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    (finding,) = rank_findings(proof.report)
+    assert (proof.code, finding.severity) == (Exit.NOT_MET, "high"), proof.text
+    for row in proof.report.overlap_rows:
+        assert proof.truth[row.request]["mails"] == (2 if row.findings else 1), proof.text
+    assert "one request is enough, since it publishes the task twice" in proof.text
+
+
+@pytest.mark.parametrize("view", mark_recorded(["claimed_copies", "locked_copies"]))
+def test_two_copies_with_a_claim_or_a_lock_pass(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    assert proof.code == Exit.MET, proof.text
+    assert {row.outcome for row in proof.report.overlap_rows} == {"once"}
+    assert {order["mails"] for order in proof.truth.values()} == {1}
+
+
+@pytest.mark.parametrize("view", mark_recorded(["other_arguments", "saved_first"]))
+def test_other_arguments_and_a_write_before_the_publication_need_no_high_overlap(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    assert (proof.code, proof.report.overlap_rows) == (Exit.MET, []), proof.text
+
+
+@pytest.mark.parametrize("view", mark_recorded(LATE_WRITES, but=["wiped_in_transaction"]))
+def test_a_view_that_wipes_its_tasks_result_is_a_high_race(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    (finding,) = rank_findings(proof.report)
+    assert (proof.code, finding.severity) == (Exit.NOT_MET, "high"), proof.text
+    assert list_remedies(proof) == ["write_before_publishing"]
+    assert [order["state"] in ("new", "queued") for order in proof.truth.values()] == [True]
+    assert LATE_WRITES[view] in proof.text
+
+
+@pytest.mark.parametrize("view", mark_recorded(["own_column", "own_field", "conditional", "other_row"]))
+def test_a_late_write_that_leaves_the_tasks_result_passes(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    assert proof.code == Exit.MET, proof.text
+    assert [row.outcome for row in proof.report.overlap_rows] == ["once"]
+    assert [order["state"] for order in proof.truth.values()] == ["done"]
+
+
+@pytest.mark.parametrize("view", mark_recorded(UNHELD_VIEWS))
+def test_a_view_that_cannot_be_held_is_only_not_examined(request, view):
+    proof = prove_view(request, view, *HIGH_OVERLAPS)
+
+    assert (proof.code, rank_findings(proof.report)) == (Exit.MET, []), proof.text
+    assert UNHELD_VIEWS[view] in proof.text.partition("Not examined")[2]
+    assert all(order["state"] == "done" for order in proof.truth.values())
 
 
 def test_one_slot_is_missing_evidence(tmp_path):

@@ -18,7 +18,7 @@ from tests.support.crashed import CrashedApp
 from tests.support.postgres import create_database, find_programs
 from tests.support.recordings import ProofResult, is_replay, replay_recording, save_recording
 from tests.support.shops.sinks import Sinks
-from tests.support.waiting import wait_until
+from tests.support.waiting import free_port, is_listening, wait_until
 
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 _TABLES = (
@@ -28,6 +28,7 @@ _TABLES = (
     "visits (id {serial} PRIMARY KEY, job TEXT)",
     "claims (job TEXT PRIMARY KEY)",
     "totals (job TEXT PRIMARY KEY, n INTEGER)",
+    "orders (id TEXT PRIMARY KEY, state TEXT, task_id TEXT, updated_at TIMESTAMP)",
 )
 _COUNTS = {
     "credit": "SELECT credit FROM jobs WHERE id = :job",
@@ -52,6 +53,24 @@ prepare = {prepare}
 name = "worker"
 pid_file = "worker.pid"
 """
+_VIEW_EXPERIMENT = """
+name = "races"
+[app]
+broker = "{broker}"
+journals = "journal"
+[put]
+method = "POST"
+url = "http://127.0.0.1:{port}/{view}"
+[request]
+id = {{ json = "/id" }}
+[[process]]
+name = "worker"
+pid_file = "worker.pid"
+[[process]]
+name = "web"
+pid_file = "web.pid"
+"""
+VIEW_TASKS = "\nimport tests.support.races.views\n"  # the source that gives a worker the views' tasks
 
 
 class Races(CrashedApp):
@@ -59,6 +78,7 @@ class Races(CrashedApp):
         super().__init__(folder)
         self._sinks = sinks
         self._kill_keys = ""
+        self._web_port = 0
         urls = {"sqlite": f"sqlite:///{folder}/app.db", "postgresql": url.replace("postgresql", "postgresql+psycopg")}
         self._engines = {
             name: sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool) for name, url in urls.items()
@@ -105,7 +125,19 @@ class Races(CrashedApp):
             prepare=json.dumps(shlex.join([*self._clients[case.database], script])),
             trigger='args = ["{id}"]' if case.trigger == "once" else f'every = "{every}"',
         )
-        (self.folder / "experiment.toml").write_text(text + self._kill_keys)
+        return self._diagnose_file(text + self._kill_keys, options)
+
+    def diagnose_view(self, view, *options):
+        """Return the exit code of the proof of one of `races.views`."""
+        if not self._web_port:
+            self._web_port = free_port()
+            server = f"-m flask --app tests.support.races.views:web run --port {self._web_port} >>web.log 2>&1"
+            self.run(f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(server, 'web.pid')}")
+            wait_until(lambda: is_listening(self._web_port), 60)
+        return self._diagnose_file(_VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view), options)
+
+    def _diagnose_file(self, text, options):
+        (self.folder / "experiment.toml").write_text(text)
         shutil.rmtree(self.folder / "runs", ignore_errors=True)
         code = self.call("diagnose", *options)
         with use_language("en"):
@@ -144,6 +176,21 @@ class Races(CrashedApp):
             "harmed": [row.request for row in self.report.overlap_rows if self.is_harmed(case, row)],
         }
 
+    def read_orders(self):
+        """Return the final state and the number of mails of each request that the latest proof overlapped."""
+        jobs = [row.request for row in self.report.overlap_rows if row.request]
+        return {job: {"state": self._read_state(job), "mails": self._sinks.marks.count([job, "mail"])} for job in jobs}
+
+    def _read_state(self, job):
+        """Return the state in an order's row, key, hash or file; None if it has none."""
+        states = [path.read_text() for path in self.folder.glob(f"{job}.state")]
+        for engine in self._engines.values():
+            with engine.connect() as connection:
+                states += connection.scalars(sqlalchemy.text("SELECT state FROM orders WHERE id = :job"), {"job": job})
+        with redis.Redis.from_url(self.broker, decode_responses=True) as store:
+            states += [store.get(f"state:{job}"), store.hget(f"order:{job}", "state")]
+        return next(filter(None, states), None)
+
     def is_harmed(self, case, row):
         counts = self.count_work(case, row.request)
         if case.guard == "read_and_write":  # a lock may turn the second run away
@@ -160,7 +207,20 @@ def prove_variant(request, kind, case, *options, **keys):
         return replay_recording(name, request.getfixturevalue("tmp_path"))
     races = request.getfixturevalue("races")
     code = races.diagnose_case(case, *options, **keys)
-    truth = races.read_jobs(case)
+    return _keep_proof(name, races, code, races.read_jobs(case))
+
+
+def prove_view(request, view, *options):
+    """Prove one of `races.views`, as `prove_variant` does a case."""
+    name = f"races/view-{view}"
+    if is_replay(request):
+        return replay_recording(name, request.getfixturevalue("tmp_path"))
+    races = request.getfixturevalue("races")
+    code = races.diagnose_view(view, *options)
+    return _keep_proof(name, races, code, races.read_orders())
+
+
+def _keep_proof(name, races, code, truth):
     save_recording(name, races, truth)
     proof = read_proof(history.find_latest_folder(races.folder / "runs"), races.report)
     return ProofResult(code, races.report, proof, " ".join(races.output.split()), truth)
