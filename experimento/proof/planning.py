@@ -47,7 +47,11 @@ def plan_crashes(
         process, worker = _find_worker(runs, workers)
         is_prefork = worker is not None and worker.pool == "prefork"
         copies = _list_copies(usual, runs) if usual else []
-        for run, attempt, call in _choose_attempts(runs) + _choose_later_calls(runs):
+        chosen_runs = _choose_attempts(runs) + _choose_later_calls(runs)
+        if usual and finder and (first_copies := usual.list_copies_of_first(name)):
+            first_attempts = [run for run in copies if run.task in first_copies]
+            chosen_runs = _choose_one_copy(chosen_runs, first_attempts, finder)
+        for run, attempt, call in chosen_runs:
             gaps = finder.list_task_gaps(run) if finder else ()
             for step, effect in _list_places(RunShape.of(run, events), gaps):
                 trials = _list_task_trials(Situation(step, is_prefork, has_broker))
@@ -81,6 +85,13 @@ def _list_copies(usual: UsualRequest, runs: Sequence[Delivery]) -> list[Delivery
     groups = [Publications(baseline.observation).group_copies(runs[0].name) for baseline in usual.baselines]
     copy_ids = {task for group in groups[-1] for task in group} if all(groups) else set()
     return [run for run in runs if run.task in copy_ids and run.attempt == 1]
+
+
+def _choose_one_copy(chosen: Sequence[_ChosenRun], copies: Sequence[Delivery], finder: GapFinder) -> list[_ChosenRun]:
+    """Let the first call stand for its copies, which its trials hold back. Plan it from the one that did most."""
+    first_call, *others = chosen
+    busiest = max(copies, key=lambda run: len(finder.list_holds(run)), default=first_call.run)
+    return [first_call._replace(run=busiest), *(other for other in others if other.run not in copies)]
 
 
 def _plan_copy_overlaps(finder: GapFinder, copies: Sequence[Delivery], process: str) -> list[CrashPoint]:

@@ -35,7 +35,7 @@ from experimento.proof.model.row import (
 )
 
 ABSENT = "—"
-_MAX_DIFFERENCES = 3  # the most differences that a progress line names
+_MAX_NAMED = 3  # the most effects, files or tasks that a progress line names
 _EFFECTS = {
     EffectKind.SQL: N_("escritura en {target}"),
     EffectKind.MAIL: N_("correo"),
@@ -116,7 +116,8 @@ def format_outcome(row: CrashRow, *, is_whole: bool = False) -> str:
     """
     if row.leftovers:
         files = [f"{clean(file.target, 120)}, {_format_source_line(file.where, file.caller)}" for file in row.leftovers]
-        return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(file.rstrip(", ") for file in files))
+        shown_files = [file.rstrip(", ") for file in (files if is_whole else _name_first(files))]
+        return _("sin respuesta; solo sobra un archivo: {files}", files="; ".join(shown_files))
     if row.is_void and row.outcome is CrashOutcome.ONCE and not row.error:
         return _("sin respuesta ni efectos")
     if row.overlap and row.outcome in (CrashOutcome.ONCE, CrashOutcome.NOTED):
@@ -150,7 +151,7 @@ def _describe_failed_rival(overlap: OverlapResult) -> str:
 
 def explain_unexamined_overlap(row: CrashRow) -> str:
     """Say why an overlap has no result: its own reason, or else the effects that are in doubt."""
-    return row.why or "; ".join(list_main_differences(row)[:_MAX_DIFFERENCES])
+    return row.why or "; ".join(_name_first(list_main_differences(row)))
 
 
 def list_overlap_notes(row: CrashRow) -> list[str]:
@@ -164,22 +165,36 @@ def list_overlap_notes(row: CrashRow) -> list[str]:
 
 
 def _format_consequences(row: CrashRow, *, is_whole: bool) -> str:
+    """Return the keys in Redis, the other tasks and the differing effects. Unless `is_whole`, name only a few."""
     keys = {key.name: describe_expired_key(key) for key in row.expired_keys}
     keys |= {lock.name: _describe_lock(lock) for lock in row.stale_locks}
     keys |= {key.name: describe_kept_key(key) for key in row.kept_keys}
-    text = "".join(f" ({description})" for description in keys.values())
-    if row.others:
-        others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
-        text += f" ({'; '.join(others)})"
+    key_notes = list(keys.values())
+    others = [f"{clean(name, 200)}: {_(OUTCOME_TITLES[outcome])}" for name, outcome in row.others.items()]
     differences = list_main_differences(row)
+    if not is_whole:
+        effect_count = len(key_notes) + len(differences)
+        key_notes = key_notes[: max(1, _MAX_NAMED - len(differences))]  # the first key may explain all the rest
+        differences = differences[: _MAX_NAMED - len(key_notes)]
+        (differences or key_notes).extend(_count_rest(effect_count - len(key_notes) - len(differences)))
+        others = _name_first(others)
+
+    text = "".join(f" ({note})" for note in key_notes)
+    if others:
+        text += f" ({'; '.join(others)})"
     if not differences:
         return text
     if is_whole:
         return text + ":\n" + ";\n".join(differences)
-    shown = differences[:_MAX_DIFFERENCES]
-    if omitted := len(differences) - len(shown):
-        shown.append(_("y {n} más", n=count(omitted)))
-    return text + ": " + "; ".join(shown)
+    return text + ": " + "; ".join(differences)
+
+
+def _name_first(names: Sequence[str]) -> list[str]:
+    return [*names[:_MAX_NAMED], *_count_rest(len(names) - _MAX_NAMED)]
+
+
+def _count_rest(omitted: int) -> list[str]:
+    return [_("y {n} más", n=count(omitted))] if omitted > 0 else []
 
 
 def _describe_lock(lock: StaleLock) -> str:

@@ -1,6 +1,7 @@
 """Find who published each task of a request, and with which arguments."""
 
 from collections import defaultdict
+from collections.abc import Collection
 
 from celery_accounting.event import ETA, Event, Kind
 from experimento.proof.compare.actors import locate_publications
@@ -33,6 +34,14 @@ class Publications:
                 publication = self._observation.operations[self._positions[task]].effects[0]
                 tasks_by_arguments[publication.item].append(task)
         return [tasks for tasks in tasks_by_arguments.values() if len(tasks) > 1]
+
+    def locate(self, task: str) -> int:
+        """Return the position of the operation that published a task."""
+        return self._positions[task]
+
+    def map_to_ancestors(self, ancestors: Collection[str]) -> dict[str, str]:
+        """Return each of the request's tasks that is one of some tasks or descends from one, with that one."""
+        return {task: elder for task in self._names for elder in self._list_lineage(task) if elder in ancestors}
 
     def name_root(self, task: str) -> str:
         """Return the name of a task's first ancestor, or its own if no task published it."""

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from experimento.proof.compare.actors import Actors
+from experimento.proof.compare.copies import keep_busiest_copies
 from experimento.proof.compare.sharing import Act, Attribution, Share
 from experimento.proof.compare.ticks import TickRoutine
 from experimento.proof.compare.usual import UsualRequest
@@ -35,8 +36,11 @@ class ObservedRequest:
     @cached_property
     def share(self) -> Share:
         observation = self.observation
+        operations = observation.operations
+        if self.usual.equal_calls:
+            operations = keep_busiest_copies(replace(observation, own_tasks=self.actors.tasks), self.usual.equal_calls)
         acts = []
-        for position, operation in enumerate(observation.operations):
+        for position, operation in enumerate(operations):
             if operation.has_ended:
                 actor = self.actors.identify(position)
                 is_after_crash = observation.follows_fault(position)
@@ -83,7 +87,7 @@ class ObservedRequest:
         """
         if self.observation.includes_relayed and self.observation.has_id:
             return ObservedRequest(self.usual, replace(self.observation, includes_relayed=False)).list_taken_over()
-        return self.share.taken_over.union(*(copies.task_names for copies in self.usual.copies))
+        return self.share.taken_over | self.usual.equal_calls.keys()
 
     def count_extra_runs(self, crash: Crash) -> Counter[str]:
         """Count, by name, how much more often than usual the body of each task began."""
@@ -107,10 +111,7 @@ class ObservedRequest:
         if self.observation.next_ticks:  # no tick made up for these runs, and their work may be unseen
             disrupted.update(self.usual.runs - self._count_bodies(crash))
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
-        differences = self.usual.reference.compare(recording, disrupted=disrupted, excused=excused)
-        if one_copy := self.usual.with_one_copy:
-            from_one_copy = one_copy.reference.compare(recording, disrupted=disrupted, excused=excused)
-            differences = _join_differences(from_one_copy, from_all_copies=differences)
+        differences = self.usual.with_one_copy.reference.compare(recording, disrupted=disrupted, excused=excused)
         if routine := self._routine:
             differences = [effect for effect in differences if not routine.explains(effect, recording.effects)]
         return list(map(self._explain_if_shared, differences))
@@ -135,14 +136,3 @@ class ObservedRequest:
             elif actor.party.is_request and not is_cache(operation):
                 unended[key] = OwnedEffect(actor.owner, operation.effects[0])
         return list(unended.values())
-
-
-def _join_differences(
-    from_one_copy: Sequence[EffectDifference], from_all_copies: Sequence[EffectDifference]
-) -> list[EffectDifference]:
-    """Return the differences of a request that owes the work of one copy of a task, and may do that of all."""
-    losses = [difference for difference in from_one_copy if difference.deviation is Deviation.MISSING]
-    repeats = [difference for difference in from_all_copies if difference.deviation is Deviation.REPEATED]
-    doubted_lines = {difference.where for difference in from_one_copy if not difference.deviation.is_harm}
-    doubts = [difference for difference in from_all_copies if not difference.deviation.is_harm]
-    return [*losses, *repeats, *(doubt for doubt in doubts if doubt.where in doubted_lines)]

@@ -10,8 +10,9 @@ from experimento.proof.compare.actors import WebProfile
 from experimento.proof.compare.bookkeeping import find_bookkeeping, find_payments
 from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.comparison import Reference
-from experimento.proof.compare.copies import Copies
+from experimento.proof.compare.copies import find_equal_calls, keep_one_publication
 from experimento.proof.compare.patterns import Patterns
+from experimento.proof.compare.publications import Publications
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect
@@ -139,21 +140,38 @@ class UsualRequest:
         return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
 
     @cached_property
-    def copies(self) -> list[Copies]:
-        return [Copies(baseline.observation) for baseline in self.baselines]
+    def equal_calls(self) -> dict[str, list[OwnedEffect]]:
+        """The mails and calls that copies of a task repeat even without a fault, by that task's name."""
+        calls: dict[str, list[OwnedEffect]] = {}
+        for baseline in self.baselines:
+            calls |= find_equal_calls(baseline.observation)
+        return calls
 
     @cached_property
-    def with_one_copy(self) -> "UsualRequest | None":
-        """The request as it would be without the copies of a task that make equal calls; None if it has none."""
-        if not any(copies.equal_calls for copies in self.copies):
-            return None
-        pairs = zip(self.baselines, self.copies, strict=True)
-        return replace(self, baselines=[replace(usual, observation=copies.keep_one_copy()) for usual, copies in pairs])
+    def with_one_copy(self) -> "UsualRequest":
+        """The request as it would be if it published the tasks with `equal_calls` only once."""
+        if not self.equal_calls:
+            return self
+        baselines = [
+            replace(baseline, observation=keep_one_publication(baseline.observation, self.equal_calls))
+            for baseline in self.baselines
+        ]
+        return replace(self, baselines=baselines)
 
     def list_equal_calls(self) -> list[RequestEffect]:
-        """Return the mails and calls that copies of a task repeat without a fault, unless a service ignores that."""
-        calls = [call for copies in self.copies for call in copies.equal_calls]
+        """Return the `equal_calls` that add something each time, unlike a `PUT`."""
+        calls = [call for task_calls in self.equal_calls.values() for call in task_calls]
         return self.describe_effects(call for call in calls if call.effect.action is Action.ADD)
+
+    def list_copies_of_first(self, task: str) -> list[str]:
+        """Return the ids of the last baseline's first task with a name and its copies, if each baseline has copies."""
+
+        def list_copies(baseline: Baseline) -> list[str]:
+            publications = Publications(baseline.observation)
+            groups = publications.group_copies(task)
+            return next((copies for copies in groups if copies[0] == publications.list_tasks(task)[0]), [])
+
+        return list_copies(self.last) if all(map(list_copies, self.baselines)) else []
 
     @cached_property
     def patterns(self) -> Patterns:

@@ -12,6 +12,7 @@ from celery_accounting import pause
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.account.outcomes import Ending, Outcome, Reason
+from experimento.journal.deliveries import Delivery
 from experimento.journal.tasks import Stage
 from experimento.journal.workers import Worker
 from experimento.processes.instance import Instance
@@ -97,6 +98,23 @@ class TaskHolder(Crasher):
         if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
             wanted["skip"] = point.call - 1
         self._control.request(pause.RESERVED, **wanted)
+        if self._parks_copies(point):
+            self._control.request(pause.PARKED, name=point.task, attempt=1)
+
+    def _parks_copies(self, point: CrashPoint) -> bool:
+        """Return whether a task's copies have to wait. They would do its work while it is paused."""
+        usual = self._follower.usual
+        is_first_run = point.call == 1 and point.attempt == 1
+        is_at_effect = point.effect is not None and not point.rival
+        return bool(usual and is_first_run and is_at_effect and usual.list_copies_of_first(point.task))
+
+    def _list_unparked(self, point: CrashPoint, task: str, probe: Probe) -> list[Delivery]:
+        """Return the request's unended deliveries, without the copies that wait for the task with this id."""
+        unended = probe.unended_deliveries
+        waiting_copies = [run for run in unended if run.name == point.task and run.task != task and not run.start]
+        if waiting_copies and self._parks_copies(point):
+            return [run for run in unended if run not in waiting_copies]
+        return unended
 
     def _is_caused_by_pause(self, point: CrashPoint, probe: Probe, reply: Reply) -> bool:
         """Return whether a request failed because its response waited for the paused task.
@@ -268,7 +286,8 @@ class TaskCrasher(TaskHolder):
         has_finished = has_started and crash.point.step.spec.pause == pause.STORED
         paused_task = None if has_finished else crash.task
         timeout = self._follower.request_seconds + CONFIRMATION  # short, since a parent may wait for this task
-        probe.wait(lambda: _have_others_ended(probe, worker, paused_task), timeout)
+        list_unended = partial(self._list_unparked, crash.point, crash.task, probe)
+        probe.wait(lambda: _have_others_ended(probe, list_unended(), worker, paused_task), timeout)
         probe.wait(
             lambda: not probe.has_open_run(probe.trace.tasks.keys() - {crash.task} - probe.list_open_tasks()), timeout
         )
@@ -308,9 +327,8 @@ def find_worker(instances: Sequence[Instance], process: str) -> tuple[Instance, 
     raise Missed(_("ningún [[process]] del archivo es su trabajador"))
 
 
-def _have_others_ended(probe: Probe, worker: Worker, paused_task: str | None) -> bool:
+def _have_others_ended(probe: Probe, unended: Sequence[Delivery], worker: Worker, paused_task: str | None) -> bool:
     """Return whether every delivery but the paused task's has ended, or is waiting for the worker's only slot."""
-    unended = probe.unended_deliveries
     paused = next((delivery for delivery in unended if delivery.task == paused_task), None)
     others = [delivery for delivery in unended if delivery is not paused]
     if not others:

@@ -166,7 +166,7 @@ class CrashPoint:
 
     @property
     def may_stay_undecided(self) -> bool:
-        """Whether release 1.8 lacked this overlap. Without a result, it changes no experiment file's exit code."""
+        """Whether earlier releases lacked this overlap. Without a result, it changes no exit code."""
         return self.rival in (Rival.COPY, Rival.OWN_TASK)
 
     @property

@@ -32,9 +32,23 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             probe.mark_crash()
             self._control.clock.write(self._watcher.list_expiring_keys(probe))
             self._control.release(pause.RESERVED)
+            if self._parks_copies(point):
+                self._release_copies_in_turn(point, probe, task)
             return self._follow_error(point, probe, task, token)
         finally:
             self._control.clear()
+
+    def _release_copies_in_turn(self, point: CrashPoint, probe: Probe, task: str) -> None:
+        """Let a task's parked copies run once it has ended, with its retries, so that no result depends on chance."""
+
+        def has_task_ended() -> bool:
+            if probe.count_open_runs():
+                return False
+            is_retry_blocked = probe.silence > CONFIRMATION  # a parked copy may fill the worker's prefetch
+            return is_retry_blocked or not self._list_unparked(point, task, probe)
+
+        probe.wait(has_task_ended)
+        self._control.release(pause.PARKED)
 
     def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], Evidence]:
         if not self._wait_until_settled(probe, token):

@@ -44,7 +44,7 @@ def compare(usual, observation):
         ([[MAIL, insert("sent", "a")], [MAIL, insert("sent", "b")]], []),
         ([[insert("sent", "a")], []], ["missing mail"]),
         ([[MAIL], [MAIL]], ["missing sql"]),
-        ([[MAIL, MAIL, insert("sent", "a")], [MAIL]], ["repeated mail"]),
+        ([[MAIL, MAIL, insert("sent", "a")], []], ["repeated mail"]),  # one copy sends it twice
     ],
 )
 def test_a_request_owes_the_work_of_one_copy(effects_by_copy, differences):
