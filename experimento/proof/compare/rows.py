@@ -78,13 +78,16 @@ class RowComparison:
     def _is_fully_read(self, site: Site, table: str) -> bool:
         return all(unread_site != site and unread_table != table for unread_site, unread_table in self._unread)
 
+    def _has_unread_rows(self, site: Site) -> bool:
+        return any(unread_site == site for unread_site, _table in self._unread)
+
     def can_do_without(self, site: Site) -> bool:
         """Return whether the rows end as in every baseline, although some of a site's statements are missing.
 
         `state = 'started'` was never stored, but `state = 'done'` was. Or neither `n + 1` nor the later `n - 1` ran.
         """
         usual_rows = [row for baseline in self._usual_rows for row in _list_touched_rows(baseline, site)]
-        if not usual_rows or not all(self._is_fully_read(site, row.table) for row in usual_rows):
+        if not usual_rows or self._has_unread_rows(site):
             return False
         if any(_must_be_written(site, row) for row in usual_rows):
             return False
@@ -104,7 +107,7 @@ class RowComparison:
 
     def is_judged_by_values(self, site: Site) -> bool:
         """Return whether a site's count varies only because its table grows, so that the values of its rows decide."""
-        if any(unread_site == site for unread_site, _table in self._unread):
+        if self._has_unread_rows(site):
             return False
         tables = {row.table for row in _list_touched_rows(self._usual_rows[-1], site)}
         is_rebuild = bool(tables) and all(map(self._has_one_set_of_rows, tables))
