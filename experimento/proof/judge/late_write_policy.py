@@ -89,15 +89,18 @@ def decide(analysis: Analysis) -> Verdict:
         case = overlaps.LATE_WRITE.blame(*describe_differences(losses))
         harm = Harm.blame(HarmKind.LOST, analysis.point, case, losses, Mechanism.LATE_WRITE)
         return Verdict(HarmKind.LOST, [harm], losses, is_counted=True)
-    if not has_task_ended:
-        why = _("la tarea no terminó con la vista detenida; quizá espera un bloqueo o una transacción de esta")
-    elif evidence.failure:
-        why = _("con la vista detenida, la petición falló con {error}", error=evidence.failure)
-    elif _has_unknown_cells(analysis):
-        why = _("no se ve si la vista escribe en la misma fila o clave que la tarea")
-    else:
-        return Verdict(HarmKind.NONE, is_counted=True)
-    return Verdict(HarmKind.UNDECIDED, why=why)
+    if evidence.failure or not has_task_ended:
+        return Verdict(HarmKind.UNDECIDED, why=explain_missing_result(evidence.overlap, evidence.failure))
+    if _has_unknown_cells(analysis):
+        return Verdict(HarmKind.UNDECIDED, why=_("no se ve si la vista escribe en la misma fila o clave que la tarea"))
+    return Verdict(HarmKind.NONE, is_counted=True)
+
+
+def explain_missing_result(overlap: Overlap | None, error: str) -> str:
+    """Say why a held view gave no result: its task did not end meanwhile, or else the request ended with an `error`."""
+    if overlap and overlap.second_run is not SecondRun.ENDED:
+        return _("la tarea no terminó con la vista detenida; quizá espera un bloqueo o una transacción de esta")
+    return _("con la vista detenida, la petición falló con {error}", error=error)
 
 
 def _list_lost_results(

@@ -38,10 +38,7 @@ class CopyOverlapper(Overlapper):
 
     def _reserve_first_run(self, point: CrashPoint, probe: Probe) -> PauseStatus:
         """Send the request, and wait until two copies are parked and due. Raises Missed."""
-        self._task_name = point.task
-        self._released = []
-        self._control.request(pause.PARKED, name=point.task, attempt=1)
-        probe.send()
+        self._send_parked(point.task, probe)
 
         def group_copies() -> list[list[str]]:
             return Publications(probe.observe()).group_copies(point.task)
@@ -62,6 +59,20 @@ class CopyOverlapper(Overlapper):
         if not probe.wait(list_receivers):
             raise Missed(_("la petición no llegó a este paso en un trabajador del archivo"))
         return PauseStatus(first_copy, list_receivers()[0], is_paused=True)
+
+    def _send_parked(self, task_name: str, probe: Probe) -> None:
+        """Send the request, and park its tasks with a name. Raises Missed, also if its response needs one of them."""
+        self._task_name = task_name
+        self._released = []
+        self._control.request(pause.PARKED, name=task_name, attempt=1)
+        reply = probe.send_untracked()
+        probe.read()
+        has_published = any(event.name == task_name for event in probe.new_events)
+        if has_published and not reply.is_accepted:
+            self._control.clear()
+            self._watcher.wait_for_tasks(probe)
+            raise Missed(_("la respuesta espera a la tarea"))
+        probe.track(reply)
 
     def _get_hurried_task(self, crash: Crash) -> str:
         return self._second_copy

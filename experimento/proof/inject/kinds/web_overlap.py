@@ -4,20 +4,23 @@ In both, the task waits until the view has got to its write. A view that never d
 """
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import cast
 
 from celery_accounting import pause
 from celery_accounting.event import Event, Kind
+from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import is_final, is_final_failure
 from experimento.proof.compare.publications import Publications
 from experimento.proof.gaps import count_turns
 from experimento.proof.inject.crasher import CrashContext, Crasher
+from experimento.proof.judge.late_write_policy import explain_missing_result
 from experimento.proof.judge.occasion import measure_task
 from experimento.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from experimento.proof.model.names import Guess
@@ -30,11 +33,12 @@ from experimento.proof.observe.sending import Missed, Reply
 # A task counts as waiting for the view once it has run this much longer than usual.
 _SLOWDOWN = 1.2
 _MARGIN = 2.5  # seconds; within SQLite's default timeout of 5
+_RESPONSE_WAIT = 0.5  # seconds
 _LONGEST_HOLD = 20.0  # seconds; by default, gunicorn kills a view after 30
 
 
-class _ViewWaits(Missed):
-    """Raised when a view does not get to its write while its task is held."""
+class _NotHeld(SuiteError):
+    """Raised when a view and its task do not both get to their pauses."""
 
 
 class WebOverlapper(Crasher):
@@ -73,54 +77,53 @@ class WebOverlapper(Crasher):
 
     def _race_request(self, point: CrashPoint, view_first: Observation | None, probe: Probe) -> Callable[[], Evidence]:
         """Send one request. Its view goes first, unless that order has been observed already. Raises Missed."""
-        with ThreadPoolExecutor(max_workers=1) as client:
-            response = None
-            try:
-                self._control.request(pause.RESERVED, name=point.rival_task, attempt=1)
-                self._control.request_write(cast("NextEffect", point.effect))
+        try:
+            with ThreadPoolExecutor(max_workers=1) as client, self._hold_view_and_task(point):
                 response = client.submit(probe.send_untracked)
                 task = self._wait_for_both(probe, response)
-                if view_first:
-                    second_run = self._let_task_end(point, task, probe)
-                    probe.mark_crash()
-                else:
-                    probe.mark_crash()
+                overlap = Overlap(view_first, self._let_task_end(point, task, probe)) if view_first else None
+                probe.mark_crash()
+                if not view_first:
                     self._let_view_write(point, probe, response)
-            except Missed as exc:
-                self._control.clear()
-                probe.track(cast("Future[Reply]", response).result())
-                if not isinstance(exc, _ViewWaits):
-                    raise
-                probe.wait(probe.has_settled)
-                return partial(Evidence, Crash(point), why=str(exc))
-            finally:
-                self._control.clear()
-        evidence = self._collect_evidence(point, task, probe, response.result())
-        if view_first and evidence.observation:
-            evidence = replace(evidence, overlap=Overlap(view_first, second_run))
+            evidence = self._collect_evidence(point, task, probe, response.result(), overlap)
+        except _NotHeld as exc:
+            self._wait_for_end(probe, response.result())
+            evidence = Evidence(Crash(point), why=str(exc))
+        finally:
+            self._control.clear()  # a released view reports that once more, which would pass for the next pause
         return lambda: evidence
 
+    @contextmanager
+    def _hold_view_and_task(self, point: CrashPoint) -> Iterator[None]:
+        try:
+            self._control.request(pause.RESERVED, name=point.rival_task, attempt=1)
+            self._control.request_write(cast("NextEffect", point.effect))
+            yield
+        finally:
+            self._control.clear()
+
     def _wait_for_both(self, probe: Probe, response: Future[Reply]) -> str:
-        """Wait until the view and its task are both held, and return the task's id. Raises Missed."""
+        """Wait until the view and its task are both held, and return the task's id. Raises _NotHeld."""
 
         def are_both_held() -> bool:
             return all(map(self._control.read_status, (pause.RESERVED, pause.EFFECT)))
 
         probe.wait(are_both_held, min(self._follower.request_seconds + CONFIRMATION, self._longest_hold / 2))
-        task = self._control.read_status(pause.RESERVED)
-        if not task:
-            raise Missed(_("la tarea no llegó a su trabajador con la vista detenida"))
+        reserved = self._control.read_status(pause.RESERVED)
+        if not reserved:
+            raise _NotHeld(_("la tarea no llegó a su trabajador con la vista detenida"))
         if self._control.read_status(pause.EFFECT):
-            return task.task
+            return reserved.task
         if response.done() and response.result().looks_successful:
-            raise Missed(_("la petición no llegó a este efecto en el servidor web del archivo"))
-        raise _ViewWaits(_("la vista espera a la tarea antes de escribir"))
+            raise _NotHeld(_("la petición no llegó a este efecto en el servidor web del archivo"))
+        raise _NotHeld(_("la vista espera a la tarea antes de escribir"))
 
     def _let_view_write(self, point: CrashPoint, probe: Probe, response: Future[Reply]) -> None:
-        """Release the view, and give it time to end. Its response may wait for the task, or precede its write."""
-        site = cast("NextEffect", point.effect).site
+        """Release the view, and wait for its write. Wait only briefly for its response, which may need the task."""
+        write = cast("NextEffect", point.effect)
         self._control.release(pause.EFFECT)
-        probe.wait(lambda: response.done() and count_turns(probe.operations, site), CONFIRMATION)
+        probe.wait(lambda: count_turns(probe.operations, write.site).total() >= write.occurrence, CONFIRMATION)
+        probe.wait(response.done, _RESPONSE_WAIT)
 
     def _let_task_end(self, point: CrashPoint, task: str, probe: Probe) -> SecondRun:
         """Release the task, and wait until it ends, asks for a retry, or seems to be waiting for the view."""
@@ -143,15 +146,22 @@ class WebOverlapper(Crasher):
         has_timed_out = is_final_failure(end) and Guess.TIMEOUT_ERROR.fits(end.detail)
         return SecondRun.WAITED if has_timed_out else SecondRun.ENDED
 
-    def _collect_evidence(self, point: CrashPoint, task: str, probe: Probe, reply: Reply) -> Evidence:
-        """Wait for the rest of a request whose pauses are over. Raises Missed if another client interfered."""
-        if not reply.is_accepted:  # as when the view's transaction finds that the task has changed its row
-            self._watcher.wait_for_tasks(probe)
-            error = reply.describe_failure(self._watcher.usual_probe.reply or reply) or "?"
-            why = _("con la vista detenida, la petición falló con {error}", error=error)
-            return Evidence(Crash(point), why=why)
+    def _wait_for_end(self, probe: Probe, reply: Reply) -> bool:
+        """Return whether the tasks of a request whose pauses are over have ended."""
+        if not reply.is_accepted:  # it has no id
+            return self._watcher.wait_for_tasks(probe)
         probe.track(reply)
-        if not probe.wait(probe.has_settled):
+        return probe.wait(probe.has_settled)
+
+    def _collect_evidence(
+        self, point: CrashPoint, task: str, probe: Probe, reply: Reply, overlap: Overlap | None
+    ) -> Evidence:
+        """Wait for the rest of a request whose pauses are over. Raises Missed if another client interfered."""
+        has_ended = self._wait_for_end(probe, reply)
+        if not reply.is_accepted:  # as when the view's transaction finds that the task wants its row
+            error = reply.describe_failure(self._watcher.usual_probe.reply or reply) or "?"
+            return Evidence(Crash(point), why=explain_missing_result(overlap, error))
+        if not has_ended:
             return Evidence(Crash(point), has_ended=False)
         self._follower.wait_for_late_effects(probe)
         if task not in probe.trace.tasks or self._watcher.has_overlap(probe):
@@ -159,7 +169,7 @@ class WebOverlapper(Crasher):
         failures = self._list_failures(probe)
         failure = mask(failures[0].detail or failures[0].kind).partition(": ")[0] if failures else ""
         observation = self._watcher.observe(probe, with_relayed=False)
-        return Evidence(Crash(point), probe.id, observation=observation, failure=failure)
+        return Evidence(Crash(point), probe.id, observation=observation, failure=failure, overlap=overlap)
 
 
 CRASHER = WebOverlapper
