@@ -165,6 +165,7 @@ def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
     coverage = crash_table.describe_coverage(report.crashes, report.effects, report.unexamined)
     notes = [quote(_("Nota: {note}", note=note)) for note in _list_notes(report)]
     noted_reasons = {note.values.get("why") for note in report.notes}
+    noted_reasons |= {fact.values["why"] for fact in report.unexamined if fact.code == "undecided_overlap"}
     unknown_rows = [row for row in report.crashes if row.why not in noted_reasons]
     notes += map(quote, crash_table.explain_unknown_rows(unknown_rows))
     notes += [quote(format_setting(fact, unmatched.SENTENCES)) for fact in report.unmatched]
@@ -436,7 +437,7 @@ def _count_high_findings(report: DiagnosisReport) -> str:
         parts.append(ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted)))
     if any(fact.code == "uninjectable" for fact in report.unexamined):
         parts.append(_("algún efecto no se pudo hacer fallar"))
-    if any(fact.code == "low_overlaps" for fact in report.unexamined):
+    if not report.overlap_rows and any(fact.code in ("low_overlaps", "one_slot") for fact in report.unexamined):
         parts.append(_("no se probó ningún solape"))
     if not report.with_errors:
         parts.append(_("no se probaron los errores") if report.is_proved else _("sin `--prove`, solo los ajustes"))
