@@ -271,7 +271,10 @@ def list_call_notes(report: DiagnosisReport) -> Iterator[tuple[RequestEffect, st
     for call in report.equal_calls:
         yield (
             call,
-            _("sin ningún fallo, dos copias de `{task}` hacen lo mismo: publíquela una sola vez", task=call.task),
+            _(
+                "sin ningún fallo, dos copias de `{task}` hacen lo mismo: publíquela una sola vez",
+                task=clean(call.task, 200),
+            ),
         )
     hanging = _("una llamada puede colgarse: póngale un `timeout`, o un `soft_time_limit` a su tarea si usa prefork")
     for call in report.hanging_calls:

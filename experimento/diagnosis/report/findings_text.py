@@ -63,6 +63,7 @@ from experimento.proof.wording import (
 _MAX_NAMES = 2  # of tasks or effects in a finding's summary
 _MAX_TRIGGERS = 4
 _MAX_EFFECTS = 6  # that get a line each in a terminal
+_CONSEQUENCES = (Diagnosis.STALE_LOCK, Diagnosis.BREAKS_LATER_REQUESTS)  # a story of stuck work also tells these
 _ERROR_FACTS = ("row_missing", "rerun_failed", "later_failed", "expired_in_hold")  # they say why a task ended
 
 
@@ -159,7 +160,7 @@ class _FindingWriter:
             story = _explain_remaining_risk(finding, harm)
         risk = finding.verdicts[0].risk
         cause = [explain_risk(risk)] if risk and not risk.is_tradeoff else []
-        told = [harm, *(other for other in finding.harms if other.cause is Diagnosis.STALE_LOCK)]
+        told = [harm, *(other for other in finding.harms if other.cause in _CONSEQUENCES)]
         facts = [*_list_namesake_lines(finding, harm), *_describe_keys(finding), *_list_evidence(finding, told)]
         return [quote(" ".join(filter(None, [*cause, story, *facts])))]
 
