@@ -72,6 +72,7 @@ LATE_WRITES = {  # each with a text of its report
     "wiped_key": "runs `SET state:*` in Redis",
     "wiped_field": "runs `HSET order:*` in Redis",
     "wiped_file": "So the view overwrites that result.",
+    "wiped_before_waiting": "So the view overwrites that result in `orders.state`.",
     "skipped": "does not find that data",
 }
 UNHELD_VIEWS = {

@@ -32,9 +32,18 @@ def add_order(job, sql=sqlite):
 
 
 def create_order(job):
-    from tests.support.races.models import Order  # noqa: PLC0415 - only these views need Django
+    from tests.support.races.models import Order  # only these views need Django
 
     return Order.objects.create(id=job)
+
+
+def wait_for_order(job):
+    """Return whether an order is done within two seconds."""
+    for _poll in range(100):
+        if sqlite("SELECT 1 FROM orders WHERE id = :job AND state = 'done'", job):
+            return True
+        time.sleep(0.02)
+    return False
 
 
 @app.task(name="convert")
@@ -182,9 +191,17 @@ def locked(job):
 def awaited(job):
     add_order(job)
     convert.delay(job)
-    while not sqlite("SELECT 1 FROM orders WHERE id = :job AND state = 'done'", job):
-        time.sleep(0.02)
+    if not wait_for_order(job):
+        flask.abort(504)
     sqlite("UPDATE orders SET state = 'shown' WHERE id = :job", job)
+
+
+@view
+def wiped_before_waiting(job):
+    add_order(job)
+    convert.delay(job, 0.3)
+    sqlite(_QUEUE, job)
+    wait_for_order(job)
 
 
 def welcome_once(job):

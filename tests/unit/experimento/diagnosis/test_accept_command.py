@@ -143,6 +143,15 @@ def test_the_numbers_stay_those_of_the_diagnosis_and_no_table_is_written_twice(r
     assert "sale con 0" in output
 
 
+@pytest.mark.parametrize("view", ["copies", "wiped_by_save", "wiped_key", "skipped"])
+def test_a_race_of_one_request_can_be_accepted(view, tmp_path):
+    recording = load_recording(f"races/view-{view}", tmp_path / "proof")
+    assert choose_exit_code(recording.replay()) is Exit.NOT_MET
+
+    assert accept(recording.folder / "experiment.toml", 1, "--from", recording.folder)[0] is Exit.MET
+    assert choose_exit_code(recording.replay()) is Exit.MET
+
+
 def test_risks_can_be_accepted_without_a_proof(recording, file, tmp_path):
     change_last_diagnosis(tmp_path, is_proved=False, crashes=(), replay_of="")
     assert "sale con 0" in accept(file, "--all")[1]

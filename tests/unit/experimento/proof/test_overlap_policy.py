@@ -48,6 +48,25 @@ def test_two_runs_may_do_what_one_does_or_what_two_do_in_sequence(together, in_s
     assert row.overlap.repeats_in_sequence == (in_sequence == 2)
 
 
+@pytest.mark.parametrize("in_baselines", [1, 2])
+@pytest.mark.parametrize(
+    ("together", "in_sequence", "outcome"),
+    [
+        (2, 1, "effect_twice"),
+        (1, 1, "once"),
+        (2, 2, "once"),  # it always sends
+        (1, 2, "once"),  # a lock turns the second copy away
+    ],
+)
+def test_two_copies_are_judged_whether_or_not_they_raced_in_the_baselines(in_baselines, together, in_sequence, outcome):
+    evidence, usual = make_trial([MAIL] * in_baselines, [MAIL] * together, Trial.COPY_OVERLAP)
+    sequence, single = make_trial([MAIL], [MAIL] * in_sequence)
+    crash = replace(evidence.crash, point=replace(evidence.point, rival=Rival.COPY))
+    overlap = Overlap(sequence.observation, SecondRun.ENDED, one_run=single.last.observation)
+
+    assert judge_trial(replace(evidence, crash=crash, overlap=overlap), usual).outcome == outcome
+
+
 @pytest.mark.parametrize(
     ("effect", "fields", "remedy"),
     [
