@@ -5,7 +5,7 @@ PATH_PARTS = {
     "proof": (
         *("proof", "processes", "diagnos", "/causes/", "effect", "test_pause", "test_placement", "test_publishers"),
         *("test_advice", "_shop", "test_independent_tasks", "test_tutorial_celery", "test_ci_templates"),
-        "test_lost_work",
+        *("test_lost_work", "test_what_is_left"),
         *("test_overlaps", "test_batches", "test_rebuilt_bugs", "test_shared_trials", "test_broker_kills"),
     ),
     "account": ("account", "/journal/", "/system/", "test_examples"),
