@@ -199,7 +199,7 @@ def _hurry_retry(
 ) -> BoundArguments | None:
     """Return the arguments of `send_task` without their delay, if a covered task is publishing itself again."""
     active = RECORDER.read_fault()
-    if not active or _is_waiting(run, active):
+    if not (active and run.task) or _is_waiting(run, active):  # a run that only publishes a tick has no task
         return None
     call = signature(send_task).bind(*args, **kwargs)
     if call.arguments.get("name") != run.name:
