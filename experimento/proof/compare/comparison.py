@@ -288,10 +288,10 @@ class _Comparison:
                 continue
             elif surplus <= tally.doubts:  # every extra change is uncertain
                 yield self._describe(Deviation.UNSEEN, site, tally.effect, tally.count, expected)
-            elif tally.count > expected:
+            elif tally.count > expected and not is_followed_file(tally.effect):
                 applied = len(self._recording.list_applied_effects(site))
                 yield from self._judge_surplus(site, tally.effect, max(applied, expected + 1), expected)
-            else:  # the count is not higher, but some items were added twice and others not at all
+            else:  # only some of a site's files are left, or some items were added twice and others not at all
                 yield from self._judge_surplus(site, tally.effect, expected + surplus, expected)
 
     def _excuse_if_entries_replaced(self, site: Site) -> bool:

@@ -35,6 +35,8 @@ def drop_compaction(writes: Sequence[OwnedEffect]) -> list[OwnedEffect]:
 class _FileHistory:
     """What a request did to one path."""
 
+    changes: list[OwnedEffect] = field(default_factory=list)
+    is_carried_over: bool = False  # a run read the file, removed it and wrote it again, perhaps with what it had read
     content: list[OwnedEffect] = field(default_factory=list)  # the last write from its start, and the appends since
     older_removal: OwnedEffect | None = None  # the request found the file there, and removed it without writing it
     was_written: bool = False
@@ -43,6 +45,9 @@ class _FileHistory:
 
     def apply(self, change: OwnedEffect) -> None:
         effect = change.effect
+        follows_removal = bool(self.changes) and not self.content
+        self.is_carried_over |= follows_removal and effect.action is Action.UNSURE
+        self.changes.append(change)
         if effect.action is Action.REMOVE:
             if not self.was_written:
                 self.older_removal = change
@@ -60,7 +65,9 @@ class _FileHistory:
 
     @property
     def lasting(self) -> list[OwnedEffect]:
-        """The effects that decide how the file ends."""
+        """The effects that decide how the file ends, or may."""
+        if self.is_carried_over and self.content:
+            return self.changes
         if self.older_removal and not self.content:
             return [self.older_removal]
         return self.content

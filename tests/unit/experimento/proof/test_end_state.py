@@ -81,6 +81,7 @@ DONE = write("state", 3, parts={"word": "done"})
         ([CREATE], [CREATE, CREATE], ["repeated 2"]),  # another process took the first one
         ([CREATE], [CREATE, write("page", 2)], []),
         ([CREATE], [CREATE, remove("other", 1), write("page", 2)], ["unexpected 1"]),  # it removes an older file
+        ([CREATE], [CREATE, remove("page", 1), CREATE._replace(action=Action.UNSURE)], ["repeated 2", "unexpected 1"]),
         ([STARTED, DONE], [DONE], []),
         ([STARTED, DONE], [STARTED], ["missing 3"]),
         ([STARTED, DONE], [STARTED, DONE, STARTED], ["missing 3"]),
