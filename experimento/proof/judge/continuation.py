@@ -12,7 +12,15 @@ from celery_accounting.faults import FaultEventKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.effects import STALE_LOCK
 from experimento.causes.model import Fact
-from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes, list_places, name_key
+from experimento.proof.compare.claims import (
+    Claims,
+    Write,
+    is_stored,
+    list_column_writes,
+    list_places,
+    list_writes,
+    name_key,
+)
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import ORDINARY_DELAY, find_task_occasion
@@ -230,7 +238,10 @@ def find_dated_claim(usual: UsualRequest, interval: float) -> DatedClaim | None:
         taken = Claims([effect])
         times = taken.leases or taken.list_claim_stamps(claims)
         times = [write for write in times if write.place.record in shared_rows or effect.site in idle_sites]
-        releases = [later for later in effects[position + 1 :] if list_places(later) & list_places(effect)]
+        places = {write.place for write in taken.writes}
+        releases = [
+            later for later in effects[position + 1 :] if places & {write.place for write in list_writes(later)}
+        ]
         if times and releases and (seconds := _limit_claim_wait(times, interval)):
             held = effects[position + 1 : effects.index(releases[-1], position + 1) + 1]
             return DatedClaim(times[0], seconds, frozenset(later.site for later in held))
@@ -243,7 +254,9 @@ def measure_claims(operations: Iterable[Operation], usual: UsualRequest) -> floa
     usual_claims = _collect_claims(usual.last.observation.operations)
     lifetimes = [lock.expiry or math.inf for lock in claims.list_held_locks(usual_claims)]
     lifetimes += [write.lease or ORDINARY_DELAY for write in claims.standing if write.lease is not None]
-    if not lifetimes and claims.list_claim_stamps(usual_claims):
+    # A claim may have a `started_at`. An `updated_at` is in most rows, and seldom ends a claim.
+    stamps = [stamp for stamp in claims.list_claim_stamps(usual_claims) if stamp.is_update]
+    if not lifetimes and not all(Guess.LAST_WRITE.fits(stamp.column) for stamp in stamps):
         return ORDINARY_DELAY
     longest = max(lifetimes, default=0.0)
     return longest if longest <= ORDINARY_DELAY else 0.0

@@ -4,16 +4,17 @@ from dataclasses import replace
 
 import pytest
 
+from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Operation
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline
-from experimento.proof.judge.continuation import Remainder, choose_claim_wait, find_dated_claim
+from experimento.proof.judge.continuation import Remainder, choose_claim_wait, find_dated_claim, measure_claims
 from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from experimento.proof.model.points import NextEffect
 from experimento.proof.model.row import NextTick, StaleLock
 from experimento.proof.wording import list_main_differences
-from tests.support.trials import TASK, call, insert, make_trial, update
+from tests.support.trials import TASK, call, change_rows, insert, make_trial, update
 
 MAIL = call("mail", "smtp", line=1)
 MARK = update("reminders", "is_sent", 0, 1, line=2)
@@ -151,6 +152,20 @@ def test_a_blocked_proof_waits_one_short_interval_for_a_dated_claim(claim, inter
     assert choose_claim_wait(analyze(evidence, CRASH_POLICY, usual)) == wait
     predicted = find_dated_claim(usual, interval)
     assert (predicted.seconds if predicted else 0) == wait
+
+
+def test_a_time_that_the_release_clears_is_a_dated_claim_by_itself():
+    take = change_rows("leases", ("digest", {"started_at": NULL}, {"other": 0}))
+    take = take._replace(changes=[take.changes[0]._replace(after={"started_at": ()}, leases={"started_at": 0})])
+    release = change_rows("leases", ("digest", {"started_at": "now"}, {"started_at": NULL}), line=8)
+    _evidence, usual = make_trial([take, MAIL, release], [])
+    assert find_dated_claim(usual, 60).held_sites == {MAIL.site, release.site}
+
+
+@pytest.mark.parametrize(("column", "seconds"), [("started_at", 900), ("updated_at", 0)])
+def test_looping_tasks_may_wait_for_a_claim_only_if_it_has_a_time_of_its_own(column, seconds):
+    evidence, usual = make_trial([stamp(CLAIM, column), MAIL, RELEASE], [stamp(CLAIM, column)])
+    assert measure_claims(evidence.observation.operations, usual) == seconds
 
 
 @pytest.mark.parametrize(
