@@ -21,7 +21,7 @@ from experimento.proof.judge.continuation import choose_claim_wait
 from experimento.proof.judge.uncrashed import UncrashedRequest, blame_on_proof
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence
-from experimento.proof.model.points import CrashPoint, has_missing
+from experimento.proof.model.points import CrashPoint, Deviation, has_missing
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe.follower import MAX_HARMED, Follower
@@ -151,25 +151,34 @@ class Crasher(ABC):
         evidence = replace(evidence, expired_keys=clock.read_expired_keys(), kept_keys=clock.read_kept_keys())
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
-        mix = self._find_mix(evidence)
-        if (may_be_chance or mix is not Mix.NONE) and tries.repeats < _MAX_REPEATS:
+        can_repeat = tries.repeats < _MAX_REPEATS
+        mix = self._separate_leftovers(evidence, probe, can_repeat=can_repeat)
+        if (may_be_chance or mix is not Mix.NONE) and can_repeat:
             tries.repeats += 1
             return None
-        is_inconclusive = mix is Mix.AT_FAULT and not judge_trial(evidence, self._follower.usual).diagnoses
+        is_inconclusive = mix is Mix.AT_FAULT and not self._follower.analyze(evidence).select(Deviation.REPEATED)
         if is_inconclusive or mix is Mix.INSEPARABLE:
             why = _("cada tic retoma el trabajo que dejó un fallo anterior. Haga que `prepare` retire las filas viejas")
             return Evidence(Crash(point), why=why, seconds=evidence.seconds)
         return self._check_later_requests(evidence, probe, collect_evidence, tries)
 
-    def _find_mix(self, evidence: Evidence) -> Mix:
-        """Return whether a trial did work that earlier ones had left, and remember what it leaves itself."""
+    def _separate_leftovers(self, evidence: Evidence, probe: Probe, *, can_repeat: bool) -> Mix:
+        """Return whether a trial did work that earlier ones had left, and remember what it leaves itself.
+
+        If it has to be made again, a normal request first takes up what it has postponed, once that is due.
+        """
         watcher = self._follower.watcher
         if not (watcher and evidence.observation):
             return Mix.NONE
         analysis = self._follower.analyze(evidence)
         request = ObservedRequest(watcher.usual, evidence.observation)
         mix = watcher.leftovers.find_mix(analysis, request)
+        delay = min(watcher.leftovers.measure_delay(evidence.observation), self._system.tables.require.deadline)
         watcher.leftovers.note_trial(analysis, request)
+        if mix is not Mix.NONE and can_repeat and analysis.missing:
+            probe.follow(delay)
+            for failed in self._follower.check_next_request():  # the trial's repeat will show whether it causes that
+                self._follower.uncrashed.dismiss_similar(failed)
         return mix
 
     def _note_miss(self, point: CrashPoint, miss: Missed, tries: _Tries, probe: Probe) -> None:

@@ -203,8 +203,10 @@ def _select_shown_effects(analysis: Analysis, completion: HarmKind) -> list[Effe
     repeats = analysis.select(Deviation.REPEATED)
     if repeats and completion not in LOSSES_AFTER_ERROR:
         return repeats
-    altered = analysis.altered_messages if completion in LOSSES_AFTER_ERROR else []
-    return [*repeats, *analysis.missing, *altered]
+    if completion not in LOSSES_AFTER_ERROR:
+        return [*repeats, *analysis.missing]
+    postponed_repeats = [effect for effect in analysis.differences if effect.doubt is Doubt.LEASE]
+    return [*repeats, *analysis.missing, *analysis.altered_messages, *postponed_repeats]
 
 
 def _select_shown_leftovers(analysis: Analysis, completion: HarmKind) -> list[OwnedEffect]:

@@ -108,15 +108,23 @@ def _list_usual_writes(record: Effect, analysis: Analysis) -> list[Effect]:
 
 
 def _lacks_usual_value(analysis: Analysis) -> bool:
-    """Return whether a usual write is missing, and no handler stored the same values."""
+    """Return whether a usual write is missing, and no handler stored the same values.
+
+    In a batch of two rows, the other row's `sent = true` does not stand for this one's.
+    """
     stored = analysis.claims.standing
     for missing in analysis.missing:
         absent = list(filter(is_stored, analysis.list_usual_effects_of(missing)))
         if any(effect.changes is None for effect in absent):
             return True
-        if not all(_is_among(write, stored) for write in list_column_writes(*absent)):
+        usual_writes = list_column_writes(*absent)
+        if any(_count_equal_rows(write, stored) < _count_equal_rows(write, usual_writes) for write in usual_writes):
             return True
     return False
+
+
+def _count_equal_rows(write: Write, others: list[Write]) -> int:
+    return len({other.place for other in others if _is_among(write, [other])})
 
 
 def _list_unusual_names(record: Effect, analysis: Analysis) -> list[str]:

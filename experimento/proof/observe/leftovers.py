@@ -3,6 +3,7 @@
 An error makes a tick postpone its row for a second. That row falls due in the next trial, which then sends two mails.
 """
 
+import time
 from collections.abc import Iterable, Sequence
 from enum import Enum, auto
 
@@ -22,7 +23,7 @@ class Mix(Enum):
 
     NONE = auto()
     SEPARABLE = auto()  # its result stands
-    AT_FAULT = auto()  # the fault may have hit the other work, so only a harm stands
+    AT_FAULT = auto()  # the fault may have hit the other work, so only a repeat of its own stands
     INSEPARABLE = auto()
 
 
@@ -32,17 +33,18 @@ class Leftovers:
     def __init__(self, usual: UsualRequest) -> None:
         self._usual = usual
         self._identifying_sites = _find_identifying_sites(usual)
-        self._has_any = False
+        self._last_loss_at: float | None = None  # when a trial last lacked an effect, in epoch seconds
         self._calls: set[str] = set()  # the items of the mails and calls that unfinished ticks made
-        self.rows: set[str] = set()
+        self.rows: dict[str, float] = {}  # each with when it was left
 
     def note_trial(self, analysis: Analysis, request: ObservedRequest) -> None:
         """Remember a trial's work, unless it ended as usual."""
+        began_at = analysis.evidence.sent_at
         if analysis.differences:
-            self.rows |= request.share.rows
+            self.rows |= dict.fromkeys(request.share.rows, began_at)
         if not analysis.missing:
             return
-        self._has_any = True
+        self._last_loss_at = began_at
         if analysis.evidence.next_tick:
             calls = _list_calls(request.observation)
             self._calls |= {call.item for call in calls if call.site in self._identifying_sites}
@@ -51,7 +53,15 @@ class Leftovers:
         """SQLite gives the key of a deleted row to the next one."""
         changes = list_row_changes(list_effects(operation for operation in operations if operation.has_ended))
         last_changes = {change.row: change for change in changes}
-        self.rows -= {row for row, change in last_changes.items() if change.after is None}
+        for row, change in last_changes.items():
+            if change.after is None:
+                self.rows.pop(row, None)
+
+    def measure_delay(self, observation: Observation) -> float:
+        """Return the most seconds for which the work that has turned up in a trial can have been postponed."""
+        times = [self.rows[row] for row in observation.earlier_rows if row in self.rows]
+        now = time.time()
+        return now - min(times, default=self._last_loss_at or now)
 
     def find_mix(self, analysis: Analysis, request: ObservedRequest) -> Mix:
         """Return whether a trial that is not noted yet also did other work."""
@@ -83,7 +93,7 @@ class Leftovers:
         """
         patterns = self._usual.patterns
         looks_for_work = patterns.has_anonymous_task or analysis.evidence.next_tick is not None
-        if not (self._has_any and looks_for_work) or patterns.has_progress:
+        if self._last_loss_at is None or not looks_for_work or patterns.has_progress:
             return False
         repeats = [repeat for repeat in analysis.select(Deviation.REPEATED) if repeat.kind in _CALLS]
         return bool(repeats) and all(_are_distinct(analysis.list_effects_of(repeat)) for repeat in repeats)

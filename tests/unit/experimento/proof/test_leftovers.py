@@ -41,7 +41,7 @@ class Proof:
             evidence.observation,
             operations=operations,
             operations_before_fault=before_fault,
-            earlier_rows=frozenset(rows & self.leftovers.rows),
+            earlier_rows=frozenset(rows & self.leftovers.rows.keys()),
         )
         evidence = replace(evidence, observation=observation)
         analysis = analyze(evidence, CRASH_POLICY, self.usual)
@@ -77,7 +77,7 @@ def test_a_row_that_an_earlier_trial_postponed_is_no_repeat(effects, before_faul
 def test_the_key_of_a_deleted_row_is_free_again():
     proof = Proof()
     proof.run([POSTPONE], 1)
-    assert proof.leftovers.rows == {"due old"}
+    assert list(proof.leftovers.rows) == ["due old"]
     proof.run([*remind("own"), change_rows("due", ("old", {"state": "new"}, None), line=4)])
     assert "due old" not in proof.leftovers.rows
 
