@@ -21,7 +21,7 @@ class _TableCounts:
     def __init__(self) -> None:
         self.added = Counter[Site]()  # only the rows that remain
         self.removed = Counter[Site]()
-        self.old_rows_removed = 0  # those that existed before the compared code ran
+        self.old_rows_removed: set[RowHistory] = set()  # those that existed before the compared code ran
 
 
 class RowComparison:
@@ -164,15 +164,16 @@ class RowComparison:
             baseline.turnovers[table].new_rows for baseline in self._usual_rows
         )
         lacks_own_rows = was_complete and actual.added.total() < min(counts.added.total() for counts in usual)
-        lacks_old_rows = actual.old_rows_removed > max(counts.old_rows_removed for counts in usual)
+        usual_removals = {len(counts.old_rows_removed) for counts in usual}
+        lacks_old_rows = len(actual.old_rows_removed) > max(usual_removals)
         if not lacks_own_rows and not lacks_old_rows:
             return
         if self._count_surplus_rows(table) == 0:  # it replaced its own rows, which look old because they were not read
             return
-        is_steady = len({counts.old_rows_removed for counts in usual}) == 1
+        is_steady = len(usual_removals) == 1
         for site in self._select_grown_sites(actual.removed, [counts.removed for counts in usual]):
             rows = [row for row in self._rows.histories if row.table == table and self._is_extra(row.removal, site)]
-            rows = [row for row in rows if (lacks_own_rows if row.addition else lacks_old_rows)]
+            rows = [row for row in rows if (lacks_old_rows if row in actual.old_rows_removed else lacks_own_rows)]
             if not rows:
                 continue
             if any(row.addition for row in rows) or (is_steady and self._repeated_sites[site]):
@@ -285,7 +286,7 @@ def _count_rows(rows: RequestRows, *, with_web: bool) -> dict[str, _TableCounts]
         if row.removed_by and is_compared(row.removed_by):
             table.removed[row.removed_by] += 1
             if not adder:
-                table.old_rows_removed += 1
+                table.old_rows_removed.add(row)
         elif adder:
             table.added[adder] += 1
     return counts

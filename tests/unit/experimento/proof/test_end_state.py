@@ -138,6 +138,22 @@ def test_a_table_may_be_emptied_and_filled_again(first, usual, effects, differen
     assert list_differences(usual, effects, first_effects=first) == differences
 
 
+def test_a_second_run_that_deletes_a_row_of_the_view_is_harm():
+    add_line = change_rows("lines", ("ink", None, {"left": 2}), line=9)
+    delete_empty = change_rows("lines", ("ink", {"left": 0}, None), line=2)
+    first_run = [change_rows("lines", ("ink", {"left": 2}, {"left": 1})), delete_empty._replace(changes=[], rows=0)]
+    second_run = [
+        change_rows("lines", ("ink", {"left": 1}, {"left": 0})),
+        delete_empty,
+    ]
+    evidence, usual = make_trial([add_line, *first_run], [add_line, *first_run, *second_run])
+    for observation in (evidence.observation, *(baseline.observation for baseline in usual.baselines)):
+        observation.operations[0] = observation.operations[0]._replace(task="", name="")
+    assert [(effect.deviation, effect.where) for effect in judge_trial(evidence, usual).effects] == [
+        ("repeated", "tasks.py:2")
+    ]
+
+
 @pytest.mark.parametrize("effects", [rebuild("ab", "ab"), fill("ab")], ids=["full table", "emptied by a trial"])
 def test_a_later_request_that_rebuilds_a_table_lacks_nothing(effects):
     evidence, usual = make_trial(rebuild("ab", "ab"), effects)
