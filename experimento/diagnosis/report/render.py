@@ -490,7 +490,16 @@ def _count_risks(report: DiagnosisReport) -> str:
         return risks
     demonstrated = sum(verdict.state.is_seen for verdict in verdicts)
     undecided = sum(verdict.state is RiskState.UNDECIDED for verdict in verdicts)
-    return _count_by_evidence(risks, demonstrated, undecided, predicted=len(verdicts) - demonstrated - undecided)
+    headline = _count_by_evidence(risks, demonstrated, undecided, predicted=len(verdicts) - demonstrated - undecided)
+    if doubts := _count_doubts_without_risk(report):
+        headline += "; " + ngettext("{n} hallazgo sin decidir", "{n} hallazgos sin decidir", doubts, n=count(doubts))
+    return headline
+
+
+def _count_doubts_without_risk(report: DiagnosisReport) -> int:
+    """Count the findings that only lack evidence, and so are not among the risks."""
+    undecided = [finding for finding in rank_findings(report) if finding.is_undecided]
+    return sum(not any(verdict.counts for verdict in finding.verdicts) for finding in undecided)
 
 
 def _count_by_evidence(total: str, demonstrated: int, undecided: int, *, predicted: int) -> str:

@@ -70,6 +70,7 @@ def test_the_headline_counts_what_was_demonstrated_apart():
     diagnosis = judge_errors([SWALLOWED, DOUBT], risks=(EARLY,), is_high_only=True)
     assert "app: 3 high findings, 1 demonstrated, 1 undecided, 1 predicted " in render_in_english(diagnosis)
     assert "app: 2 risks, 1 demonstrated, 1 predicted " in render_in_english(judge_errors([SWALLOWED], risks=(EARLY,)))
+    assert "app: 1 risk, 1 demonstrated; 1 undecided finding " in render_in_english(judge_errors([SWALLOWED, DOUBT]))
 
 
 def test_a_doubt_that_does_not_recur_is_not_called_fixed():
