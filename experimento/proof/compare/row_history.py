@@ -141,12 +141,13 @@ class RequestRows:
         """Return whether one table's replaced rows had and got these keys. Equal rows may be joined in any order."""
         return not self._tables_by_old_key[old].isdisjoint(self._tables_by_new_key[new])
 
-    def count_changed_values(self, table: str, column: str) -> Counter[Value]:
-        """Count the values in which a column ends, in the rows where it began with another.
+    def count_changed_values(self, table: str, column: str, sites: set[Site]) -> Counter[Value]:
+        """Count the values in which a column ends, in the rows of some sites where it began with another.
 
         Of a time, the last digest is the one relative to now.
         """
-        rows = [row for row in self._histories if row.table == table and not row.removal and row.writes.get(column)]
+        rows = [row for row in self._histories if row.table == table and row.sites & sites]
+        rows = [row for row in rows if not row.removal and row.writes.get(column)]
         endings = [(row.initial.get(column, ()), row.writes[column][-1].value) for row in rows]
         return Counter(tuple(last[-1:]) for first, last in endings if compare_values(first, last) is not Likeness.EQUAL)
 

@@ -93,10 +93,11 @@ class RowComparison:
             return False
         columns = {(row.table, column) for row in usual_rows for column in row.list_columns_written_by(site)}
         tables_with_passing_rows = {row.table for row in usual_rows if row.addition and row.removal}
+        writers = {writer for row in usual_rows for writer in row.sites}  # they tell these rows from a table's others
 
         def describe_end(rows: RequestRows) -> tuple[object, ...]:
             new_row_counts = [rows.turnovers[table].new_rows for table in sorted(tables_with_passing_rows)]
-            return *new_row_counts, *(rows.count_changed_values(*column) for column in sorted(columns))
+            return *new_row_counts, *(rows.count_changed_values(*column, writers) for column in sorted(columns))
 
         return all(describe_end(self._rows) == describe_end(baseline) for baseline in self._usual_rows)
 

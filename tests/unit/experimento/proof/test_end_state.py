@@ -188,3 +188,13 @@ def set_job(line, before, after):
 )
 def test_a_missing_write_is_harmless_if_the_row_ends_as_usual(usual, effects, differences):
     assert list_differences(usual, effects) == differences
+
+
+def test_writes_that_cancel_out_are_not_compared_with_another_row_of_their_table():
+    def add_to_total(before, after):
+        return change_rows("jobs", ("total", {"n": before}, {"n": after}), line=9)
+
+    take_and_return = [set_job(1, {"n": 5}, {"n": 4}), set_job(2, {"n": 4}, {"n": 5})]
+    first, usual = [add_to_total(0, 10), *take_and_return], [add_to_total(10, 20), *take_and_return]
+    assert list_differences(usual, [add_to_total(20, 30)], first_effects=first) == []
+    assert list_differences(usual, [add_to_total(20, 30), take_and_return[0]], first_effects=first) != []
