@@ -173,10 +173,10 @@ class Crasher(ABC):
         analysis = self._follower.analyze(evidence)
         request = ObservedRequest(watcher.usual, evidence.observation)
         mix = watcher.leftovers.find_mix(analysis, request)
-        delay = min(watcher.leftovers.measure_delay(evidence.observation), self._system.tables.require.deadline)
+        delay = watcher.leftovers.measure_delay(evidence.observation)
         watcher.leftovers.note_trial(analysis, request)
         if mix is not Mix.NONE and can_repeat and analysis.missing:
-            probe.follow(delay)
+            probe.follow(min(delay, self._system.tables.require.deadline))
             for failed in self._follower.check_next_request():  # the trial's repeat will show whether it causes that
                 self._follower.uncrashed.dismiss_similar(failed)
         return mix

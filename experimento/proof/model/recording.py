@@ -83,6 +83,7 @@ def list_effects(operations: Iterable[Operation]) -> list[Effect]:
 
 
 def list_row_changes(effects: Iterable[Effect]) -> list[RowChange]:
+    """Return what some effects did to each row, where that could be read."""
     return [change for effect in effects for change in effect.changes or ()]
 
 

@@ -14,6 +14,7 @@ from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import RequestState
 from experimento.proof.model.points import BASELINE
 from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.observe.leftovers import Mix
 from experimento.proof.observe.relays import RelaySearch
 from experimento.proof.results import ProofResults
 from experimento.proof.trial_loop import TrialLoop
@@ -33,6 +34,7 @@ class MailLoser(Crasher):
 def context():
     follower = MagicMock(usual=USUAL)
     follower.uncrashed.has_seen.return_value = False
+    follower.watcher.leftovers.find_mix.return_value = Mix.NONE
     relays = MagicMock(RelaySearch, unawaited=set(), wasted_seconds=0.0)
     return CrashContext(follower, MagicMock(), MagicMock(), [POINT], 0.0, relays=relays)
 
