@@ -21,7 +21,7 @@ ORDER = Order(1, 1, "prueba")
 def settings(tmp_path: Path) -> Settings:
     """Those of a suite that is not there."""
     places: dict[str, Any] = {"var_dir": tmp_path / "var", "runs_dir": tmp_path / "runs", "logs_dir": tmp_path}
-    return Settings(monitor_port=free_port(), **places)
+    return Settings(monitor_port=free_port(), broker_url=f"redis://127.0.0.1:{free_port()}/0", **places)
 
 
 def ended(process: RunProcess) -> dict[str, Any] | None:
