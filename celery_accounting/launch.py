@@ -20,6 +20,7 @@ _MODULE = re.compile(r"[\w./-]+(?::[\w.]+(?:\((?:['\"][a-z]+['\"])?\))?)?")
 _WORDS = re.compile(r"(?:[A-Z]?[a-z]{0,15}\d{0,4}[/\\_.:~ -])*[A-Z]?[a-z]{0,15}\d{0,4}")  # a path without a token
 _HARMLESS_VALUE = re.compile(
     r"(?i:true|false|yes|no|on|off|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)"
+    r"|SIG(?:HUP|INT|QUIT|KILL|TERM|USR[12])"  # as in REMAP_SIGTERM=SIGQUIT
 )
 _FROM_OPTIONS = ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND")
 # Variables that a worker or a server sets for its own children. A new one must not start with them.

@@ -56,6 +56,7 @@ def test_a_flag_is_no_secret_in_any_spelling(monkeypatch, value):
 @pytest.mark.parametrize(
     ("name", "secret", "plain"),
     [
+        ("REMAP_SIGTERM", "SIGCANARY", "SIGQUIT"),
         ("SLACK_WEBHOOK_PATH", "/services/team/canary", "/usr/hook.sh"),
         ("NOTIFY_PATH", "/bot17:canary9Xq/send", "/api/v2/orders"),
         ("TELEGRAM_PATH", "/bot123456:AAshort/sendMessage", "/bot/send"),
