@@ -9,6 +9,7 @@ import pytest
 import requests
 
 from celery_accounting import delays, faults, identity, pause
+from celery_accounting.effects.injection import DESCENDANT
 from celery_accounting.faults import MAX_HURRIED
 from celery_accounting.ticks import TICK
 from experimento.journal.agent_files import write_for_agent
@@ -277,6 +278,16 @@ def test_an_overlap_hurries_the_tick_that_a_worker_publishes(bench, held_call):
     write_for_agent(pause.get_path(bench.journal, TICK, "request"), json.dumps(tick), bench.lease)
     wait_until(lambda: count_events(bench, tick["id"], "retried"), 60)
     assert list_kinds(bench) == ["hurried"]  # the retry now waits for the held run
+
+
+def test_publishing_a_tick_is_not_taken_for_its_retry(bench, held_call):
+    """A retry waits for the suite to name its ticks, and the suite waits for the publication."""
+    tick = {"name": "charge", "id": uuid.uuid4().hex, "args": [bench.constants["URL"] + held_call["path"]]}
+    name_rivals(bench, [tick["id"]])
+    write_for_agent(pause.get_path(bench.journal, TICK, "request"), json.dumps(tick), bench.lease)
+    wait_until(lambda: count_events(bench, tick["id"], "retried"), 60)
+    adopted_runs = list(bench.journal.glob(f"pause-fault.{DESCENDANT}-*"))
+    assert len(adopted_runs) == 1
 
 
 @pytest.mark.parametrize("options", [{"task_id": "tick"}, {"root_id": "tick"}, {"headers": {identity.HEADER: "tick"}}])
