@@ -77,7 +77,7 @@ LATE_WRITES = {  # each with a text of its report
 }
 UNHELD_VIEWS = {
     "delayed": "the task has a `countdown` or an `eta`",
-    "locked": "it may be waiting for the view's lock or transaction",
+    "locked": "it may be waiting for the view's lock or transaction, or the web server's celery_accounting",
     "awaited": "the view waits for the task before it writes",
 }
 
