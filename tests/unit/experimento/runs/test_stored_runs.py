@@ -21,7 +21,7 @@ from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.workload.client import classify_error
 from observatorio.panel.runs import Runs
 from tests.support import releases
-from tests.support.releases import FIRST, FIXTURES, SECOND
+from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_RESPONSES
 
 RUNS = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/runs/*"))
 
@@ -51,8 +51,25 @@ def test_a_released_run_keeps_its_fields_and_its_figures(tmp_path, path, languag
     assert fields(released) - fields(json.loads(json.dumps(summary))) == set()
     assert (summary["verdict"], summary["exit"]) == (released["verdict"], released["exit"])
     assert all(summary["latency"][stage].items() >= shown.items() for stage, shown in released["latency"].items())
+    assert (summary["accounting"] is None) == (released["accounting"] is None)  # a plain service has none
     for part, names in {"service": ("good", "total"), "accounting": ("accepted", "available", "clean")}.items():
-        assert [summary[part][name] for name in names] == [released[part][name] for name in names]
+        if released[part] is not None:
+            assert [summary[part][name] for name in names] == [released[part][name] for name in names]
+
+
+@pytest.mark.parametrize("release", WITH_RESPONSES)
+def test_released_responses_stay_partly_read(tmp_path, release):
+    (folder,) = releases.copy(release, tmp_path).glob("runs/*-stream")
+    assert judge_folder(folder, ())["requests"]["partly_read"] == 3
+
+
+@pytest.mark.parametrize("release", WITH_RESPONSES)
+def test_released_responses_keep_their_counts_before_during_and_after_the_fault(tmp_path, release):
+    (folder,) = releases.copy(release, tmp_path).glob("runs/*-faults")
+    released = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+    counts = json.loads(json.dumps(judge_folder(folder, ())["count_by"]))
+    for row, released_row in zip(counts["rows"], released["count_by"]["rows"], strict=True):
+        assert row.items() >= released_row.items()
 
 
 @pytest.mark.parametrize("written", ["es", "en"])
