@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from select import select
 
-import pytest
 import requests
 from playwright.sync_api import expect
 
@@ -18,7 +17,6 @@ __all__ = ("browser", "visit")  # fixtures
 TOKEN = "un-token-de-prueba"  # noqa: S105 the test's own
 
 
-@pytest.mark.smoke
 def test_the_real_suite_shows_a_check_a_receptor_set_to_nothing_and_its_own_absence(
     start_suite: Callable[..., Suite], visit: Visit
 ) -> None:

@@ -21,6 +21,8 @@ from observatorio.watch.alerts.stoppage import Stoppage, build_alert
 from tests.support.inboxes import HTTP_STATUSES, ChatHandler, Sender, make_alert, serving_inboxes
 from tests.support.seeds import read_seeds
 
+pytestmark = pytest.mark.extended
+
 HOUR = 3_600
 MOST_COPIES = 6  # if the reply does not say who has the alert
 ROOMS = ("!dev:example.org", "!ops:example.org", "!web:example.org")

@@ -34,7 +34,8 @@ from tests.support.recordings import list_recordings, load_recording
 from tests.unit.experimento.diagnosis.test_errors import BODY, fail, judge_errors
 from tests.unit.experimento.diagnosis.test_replay import edit_file, replay
 
-QUICK = ("crashes-0", "errors-88")
+pytestmark = pytest.mark.extended
+
 LOW = Rating(Occasion.BRIEF_CRASH, Damage.REPEAT)
 
 
@@ -101,9 +102,7 @@ def list_novelties(harm, harms):
         yield replace(harm, trigger=replace(harm.trigger, effect=failed))
 
 
-@pytest.mark.parametrize(
-    "name", [name if name in QUICK else pytest.param(name, marks=pytest.mark.extended) for name in list_recordings()]
-)
+@pytest.mark.parametrize("name", list_recordings())
 def test_accepting_all_turns_any_proof_green_and_anything_new_still_fails(name, tmp_path):
     recording = load_recording(name, tmp_path / "proof")
     file = recording.folder / "experiment.toml"

@@ -18,6 +18,8 @@ from tests.support.shops.plan import make_plan
 from tests.support.shops.source import Source
 from tests.support.trials import call, insert, update
 
+pytestmark = pytest.mark.extended
+
 
 def test_every_recorded_crash_is_judged_as_its_sinks_show(tmp_path):
     rows = []
