@@ -5,12 +5,17 @@ ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# parallel test workers; more than the cores, because many tests wait on subprocesses
 TESTS ?=# only these test files or folders
 MARK ?=# only the tests with this mark
+AREA ?=# only the tests of this area of tests/areas.txt
+SINCE ?=# only the areas of what has changed since this commit
+PART ?=# only one share of the test files, such as 2/4
+GATE ?=# with 1, only the tests of tests/gate.txt
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
 # A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
 # A crashed worker ends the run: with whole files, xdist can wait forever after it has replaced one.
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
-PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(if $(AREA),--area=$(AREA)) -rfEs $(TESTS)
+SELECTION = $(if $(AREA),--area=$(AREA)) $(if $(SINCE),--since='$(SINCE)') $(if $(PART),--part=$(PART)) $(if $(filter-out 0,$(GATE)),--gate)
+PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(SELECTION) -rfEs $(TESTS)
 # The quick tests' files are short, so a fixed share for each worker is even enough, and each file is collected once.
 SPLIT = $(if $(filter-out 0,$(ALL))$(findstring .py,$(TESTS)),,--dist each --split-files)
 QUICK = (smoke or not extended)
@@ -36,15 +41,15 @@ run: venv/.requirements ## Arranca toda la suite (make run PORT=8080 elige otro 
 # Allow bytecode caching: the tests start thousands of processes, and each would otherwise recompile the program.
 test test-extended test-unit coverage faults evidence docs: export PYTHONDONTWRITEBYTECODE :=
 
-test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one subject; ALL=1: also those of test-extended)
+test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo un tema; ALL=1, también las de test-extended)| Runs the quick tests (AREA=proof: one area; ALL=1: also those of test-extended)
 	@exec $(PYTEST) $(SPLIT) -m "not slow$(if $(filter-out 0,$(ALL)),, and $(QUICK))$(if $(MARK), and $(MARK))"
 
 tests: test # otherwise make finds the folder, and reports success
 
 # These tests start many processes. More workers are no faster, and starve them (docs/testing.md).
 test-extended: JOBS = 4
-test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas de CI, con otros brokers, bases de datos y aplicaciones| Runs the rest of CI's tests, with other brokers, databases and applications
-	@exec $(PYTEST) -m "not slow and not $(QUICK)"
+test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas, con otros brokers, bases de datos y aplicaciones (SINCE=commit, solo los temas de lo que cambió)| Runs the other tests, with other brokers, databases and applications (SINCE=commit: only the areas of what has changed)
+	@exec $(PYTEST) -m "not slow and not $(QUICK)$(if $(MARK), and $(MARK))"
 
 test-windows: venv/.requirements-dev ## Ejecuta las pruebas de Windows bajo Wine (como root, en Debian)| Runs the Windows tests under Wine (as root, on Debian)
 	@exec $(BIN)/python -m tests.windows.wine $(TESTS)

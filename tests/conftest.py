@@ -15,7 +15,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-from tests.areas import AREAS, list_areas
+import comun  # noqa: F401 registers the old import paths, whichever test file is imported first
 from tests.support import shared
 from tests.support.redis_version import cache_redis_version
 
@@ -24,7 +24,7 @@ os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, whereve
 os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
 os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads spin in every process that imports numpy
 
-pytest_plugins = ["tests.support.cpu_times", "tests.support.split_files"]
+pytest_plugins = ["tests.support.cpu_times", "tests.support.selection", "tests.support.split_files"]
 
 TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
 
@@ -46,7 +46,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--write-docs", action="store_true", help="write the output of the manual's commands into it")
     parser.addoption("--pages", default="", help="run only the tests of these pages of the manual: NAME,NAME")
     parser.addoption("--live", action="store_true", help="run the proofs of the tests that are marked `recorded`")
-    parser.addoption("--area", choices=AREAS, help="collect only the test files of this subject")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -84,15 +83,6 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     with (shared_folder / f"collection-{core}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         return (yield)
-
-
-def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Skip the test files outside `--area` without importing them. None leaves the decision to pytest."""
-    area = config.getoption("area")
-    if not area or not collection_path.match("test_*.py"):
-        return None
-    path = collection_path.relative_to(config.rootpath).as_posix()
-    return None if area in list_areas(path) else True
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

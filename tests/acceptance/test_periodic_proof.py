@@ -166,7 +166,7 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
     ],
 )
 def test_a_sweeper_is_followed_on_prepared_rows(tmp_path, sweep, option):
-    with reminders(tmp_path, module="swept_app", SWEEP=sweep) as (app, mails):
+    with reminders(tmp_path, module="tests.support.swept_app", SWEEP=sweep) as (app, mails):
         write_file(app, "claim_and_send", "--every", "5m")
         app.run(f"unset CELERY_LOADER; exec {sys.executable} -m celery -A tests.support.swept_app beat")
         done = run(app, "diagnose", option, "--experiment", "experiment.toml")

@@ -18,7 +18,7 @@ PREPARE = shlex.join([sys.executable, "-S", "-c", _ADD_ROW])
 
 
 @contextmanager
-def reminders(folder, pool="prefork", module="reminders_app", **variables):
+def reminders(folder, pool="prefork", module="tests.support.reminders_app", **variables):
     """Yield a deployment with a running worker and no experiment file, and the subjects of its mails."""
     with ExitStack() as stack, crashed_app(folder) as app:
         sinks = Sinks(stack)
@@ -27,7 +27,7 @@ def reminders(folder, pool="prefork", module="reminders_app", **variables):
         app._variables = {"SMTP": str(sinks.smtp_port), "CELERY_LOADER": "celery_accounting.loader:Loader"}
         app._variables |= variables
         options = f"-Q reminders -P {pool} -c 2 --without-mingle --without-gossip --pidfile=worker.pid"
-        app.run(f"exec {sys.executable} -m celery -A tests.support.{module} worker {options} >>worker.log 2>&1")
+        app.run(f"exec {sys.executable} -m celery -A {module} worker {options} >>worker.log 2>&1")
         wait_until(lambda: any(worker.queues for worker in app.list_workers()), 60, step=0.1)
         yield app, sinks.marks
 
