@@ -88,8 +88,8 @@ class ChangeReport:
     @pytest.hookimpl(tryfirst=True)
     def pytest_sessionstart(self, session):
         terminal = session.config.pluginmanager.get_plugin("terminalreporter")
-        terminal.write_line(f"The changes since {self._since} select {len(self._selection.test_files)} test files.")
-        for line in self._selection.describe():
+        terminal.write_line(f"The changes since {self._since} select:")
+        for line in self._selection.describe() or ["no tests"]:
             terminal.write_line(f"  {line}")
 
     def pytest_sessionfinish(self, session, exitstatus):
