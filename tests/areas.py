@@ -75,7 +75,10 @@ class Project:
             for folder in PurePosixPath(path).parents:
                 if f"{folder}/" in self.areas_by_path:
                     return self.areas_by_path[f"{folder}/"]
-        raise SelectionError(f"{path} has no areas. Give it a row in {TABLE}.")
+        raise SelectionError(
+            f"{path} has no areas. Give it a row in {TABLE}, where a folder's row ends in `/`. "
+            "If it is not part of the project, have git ignore it."
+        )
 
     def select_areas(self, areas: set[str]) -> set[str]:
         """Return the test files that have one of these areas."""
@@ -87,22 +90,23 @@ class Project:
         for path in self._list_changed_files(since):
             for area in [TEST_CODE] if _is_test_code(path) else self._find_areas_of_change(path):
                 causes[area].append(path)
-        test_files = self.select_areas(set(causes)) | self._list_tests_using(causes.get(TEST_CODE, []))
+        test_files = self.select_areas(set(causes)) | self.list_tests_using(causes.get(TEST_CODE, []))
         return Selection(test_files, dict(causes))
 
     def _list_changed_files(self, since: str) -> list[str]:
-        """A renamed file counts under both names, since it may have left one area for another."""
-        commit = self._run_git("rev-parse", "--verify", "--end-of-options", f"{since}^{{commit}}").strip()
-        edited = self._run_git("diff", "--name-only", "--no-renames", "--relative", "-z", commit, "--")
+        try:
+            # If `since` is a branch that has moved on, its own new commits are not our changes.
+            base = self._run_git("merge-base", "--end-of-options", since, "HEAD").strip()
+        except subprocess.CalledProcessError as exc:
+            reason = exc.stderr.partition("\n")[0]
+            raise SelectionError(f"SINCE needs a commit of this git repository, not {since!r}. {reason}") from exc
+        # A moved file counts under both names, since it may have left one area for another.
+        edited = self._run_git("diff", "--name-only", "--no-renames", "--relative", "-z", base, "--")
         untracked = self._run_git("ls-files", "--others", "--exclude-standard", "-z")
         return [path for path in (edited + untracked).split("\0") if path]
 
     def _run_git(self, *words: str) -> str:
-        done = subprocess.run(["git", *words], cwd=self._root, capture_output=True, encoding="utf-8", check=False)
-        if done.returncode:
-            reason = done.stderr.partition("\n")[0]
-            raise SelectionError(f"SINCE needs a commit of this git repository. git says: {reason}")
-        return done.stdout
+        return subprocess.run(["git", *words], cwd=self._root, capture_output=True, encoding="utf-8", check=True).stdout
 
     def _find_areas_of_change(self, path: str) -> set[str]:
         try:
@@ -112,7 +116,7 @@ class Project:
                 raise
             return set(AREAS)  # its row was deleted with it, so nothing says what used it
 
-    def _list_tests_using(self, paths: list[str]) -> set[str]:
+    def list_tests_using(self, paths: list[str]) -> set[str]:
         """Return the test files that are among these files, or that use one directly or through other helpers."""
         users, pending = set(paths), list(paths)
         while pending:
@@ -144,20 +148,27 @@ def _is_test_code(path: str) -> bool:
 
 
 def _name_module(path: str) -> str:
-    """Return a file's dotted name. Every file of a package such as tests/support/shops/ gets the package's name."""
+    """Return a file's dotted name. All files of a package of helpers get the name of that package."""
     parts = PurePosixPath(path).with_suffix("").parts
     return ".".join(parts[:3] if path.startswith("tests/support/") else parts)
 
 
 def _list_named_modules(code: str) -> set[str]:
-    """Return the modules and packages under tests/ that some code imports, or names in a string."""
-    names = re.findall(r"tests(?:[./]\w+)+", code)
-    for package, members in re.findall(r"from (tests[\w.]*) import (\([^)]*\)|.*)", code):
-        names += [f"{package}.{member}" for member in re.findall(r"\w+", members)]
+    """Return the modules and packages that some test code imports, or names in full in a string."""
+    names = list_imported_names(code) | set(re.findall(r"tests(?:[./]\w+)+", code))
     modules = set()
-    for name in names:  # `tests.support.shops.plan` also names `tests.support.shops`
+    for name in names:  # `a.b.c` also names `a.b` and `a`
         modules.update(accumulate(re.split("[./]", name), "{}.{}".format))
     return modules
+
+
+def list_imported_names(code: str) -> set[str]:
+    """Return `a.b` and `a.b.c` for each `from a.b import c`, since either may be a module."""
+    names = set()
+    for module, members in re.findall(r"from ([\w.]+) import (\([^)]*\)|.*)", code):
+        names.add(module)
+        names.update(f"{module}.{member}" for member in re.findall(r"\w+", members))
+    return names
 
 
 def read_rows(text: str) -> list[str]:

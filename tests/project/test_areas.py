@@ -1,11 +1,14 @@
 """Every file has its areas, and a change selects the tests of those areas."""
 
+import re
+import shutil
 import subprocess
 
 import pytest
 
 from comun.installation import ROOT
-from tests.areas import AREAS, TABLE, Project, SelectionError
+from tests.areas import AREAS, TABLE, Project, SelectionError, list_imported_names
+from tests.support.waiting import missing
 
 SAMPLE_TABLE = """
 core/                          all
@@ -40,6 +43,7 @@ SAMPLE_FILES = {
     "tests/support/unnamed.py": "",
     "tests/support/shops/steps.toml": "",
 }
+EXTENDED_MARK = "pytest.mark." + "extended"  # in two parts, or this file would count as extended
 EVERY_TEST = {"load", "up", "alerts", "ids"}
 
 
@@ -74,6 +78,8 @@ class Repository:
 
 @pytest.fixture
 def repository(tmp_path):
+    if shutil.which("git") is None:
+        missing("git is not installed")
     return Repository(tmp_path)
 
 
@@ -82,10 +88,36 @@ def project():
     return Project(ROOT)
 
 
-def test_every_source_file_and_test_file_has_an_area(project):
+@pytest.fixture(scope="module")
+def sources():
     packages = [path.parent for path in ROOT.glob("*/__init__.py")]
-    sources = [file.relative_to(ROOT).as_posix() for package in packages for file in package.rglob("*.py")]
+    return {file.relative_to(ROOT).as_posix() for package in packages for file in package.rglob("*.py")}
+
+
+def test_every_source_file_and_test_file_has_an_area(project, sources):
     assert [path for path in (*sources, *project.list_test_files()) if not project.find_areas(path)] == []
+
+
+def test_a_module_shares_an_area_with_each_module_and_extended_file_that_imports_it(project, sources):
+    """Otherwise its change would select no test of the importer. Old names and tools may import anything."""
+    importers = [path for path in sources if not re.search(r"^benchmarks/|^tools/|/compat\.py$", path)]
+    gaps = []
+    for importer in (*importers, *project.list_extended_files()):
+        names = list_imported_names((ROOT / importer).read_text(encoding="utf-8"))
+        for module in sources & {name.replace(".", "/") + ".py" for name in names}:
+            if project.find_areas(module).isdisjoint(project.find_areas(importer)):
+                gaps.append(f"{importer} imports {module}")
+    assert not gaps, "\n".join(sorted(gaps))
+
+
+@pytest.mark.parametrize(
+    ("folder", "use"),
+    [("docs", 'ROOT / "docs'), ("docs", "mark.page("), ("examples", 'ROOT / "examples'), ("deploy", 'ROOT / "deploy')],
+)
+def test_an_extended_file_has_an_area_of_the_folder_that_it_reads(project, folder, use):
+    readers = {path for path in project.list_extended_files() if use in (ROOT / path).read_text(encoding="utf-8")}
+    assert readers
+    assert readers - project.select_areas(project.areas_by_path[f"{folder}/"]) == set()
 
 
 def test_every_row_names_a_file_or_folder_that_exists(project):
@@ -93,9 +125,15 @@ def test_every_row_names_a_file_or_folder_that_exists(project):
     assert [path for path in project.areas_by_path if (ROOT / path).is_dir() != path.endswith("/")] == []
 
 
-@pytest.mark.parametrize("area", AREAS)
-def test_every_area_has_extended_tests(project, area):
-    assert project.select_areas({area}) & set(project.list_extended_files())
+def test_every_area_has_extended_tests(project):
+    assert {area for path in project.list_extended_files() for area in project.find_areas(path)} == set(AREAS)
+
+
+def test_a_helper_of_one_area_does_not_select_the_others(project):
+    """Code that every test loads, such as conftest.py, must not name such a helper, even in a comment."""
+    users = project.list_tests_using(["tests/support/crash_app.py"])
+    assert "tests/acceptance/test_crash_proof.py" in users
+    assert "tests/acceptance/test_up.py" not in users
 
 
 def test_the_proof_has_the_files_whose_names_do_not_say_so(project):
@@ -145,6 +183,17 @@ def test_committed_staged_and_unstaged_changes_count_together(repository):
     assert repository.select("HEAD") == {"ids", "alerts"}
 
 
+def test_later_commits_of_another_branch_are_not_our_changes(repository):
+    repository.run_git("checkout", "-b", "theirs")
+    repository.append("core/ids.py")
+    repository.commit()
+    repository.run_git("checkout", "-b", "ours", "HEAD~1")
+    repository.append("shop/cart.py")
+    repository.commit()
+
+    assert repository.select("theirs") == {"load"}
+
+
 def test_a_moved_file_selects_its_old_areas_and_its_new_ones(repository):
     repository.run_git("mv", "shop/cart.py", "watch/cart.py")
     assert repository.select() == {"load", "alerts", "up"}
@@ -166,7 +215,7 @@ def test_a_deleted_test_selects_only_the_tests_that_imported_it(repository):
     [
         ("billing/__init__.py", ""),
         ("tests/acceptance/test_billing.py", ""),
-        ("tests/unit/test_billing.py", "pytestmark = pytest.mark." + "extended"),  # its folder's row is not enough
+        ("tests/unit/test_billing.py", f"pytestmark = {EXTENDED_MARK}"),  # its folder's row is not enough
     ],
 )
 def test_a_new_package_or_extended_file_without_areas_is_refused_by_name(repository, path, text):
@@ -184,7 +233,7 @@ def test_a_row_without_a_known_area_or_a_second_row_is_refused(repository, row):
 
 @pytest.mark.parametrize("since", ["nowhere", "shop", "--cached", "HEAD..HEAD"])
 def test_anything_but_a_commit_is_refused(repository, since):
-    with pytest.raises(SelectionError, match="SINCE needs a commit"):
+    with pytest.raises(SelectionError, match=f"SINCE needs a commit .* not '{since}'"):
         repository.select(since)
 
 
