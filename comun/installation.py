@@ -1,20 +1,17 @@
 """How the suite is installed: its folders, the command that starts it, and the commands that add packages to it.
 
-Imports only the standard library and runs on old Pythons, because it is used before the dependencies are checked.
+Needs only the standard library and runs on old Pythons, because it is used before the dependencies are checked.
 """
 
-import re
-import shlex
 import shutil
-import subprocess
 import sys
 from importlib.util import find_spec
 from pathlib import Path
 
+from comun.quoting import quote_argument, quote_program
+
 DISTRIBUTION = "experimento-de-disponibilidad"
 MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language` replaces it with the user's own
-
-_PLAIN_ON_WINDOWS = re.compile(r"[\w./\\:=+*?-]+")
 
 ROOT = Path(__file__).resolve().parent.parent  # the code: a checkout, or site-packages
 IS_INSTALLED = any(ROOT.glob(DISTRIBUTION.replace("-", "_") + "-*.dist-info"))
@@ -45,7 +42,7 @@ def spell_script(name: str) -> str:
         return name
     if WORK_DIR in script.parent.parents:
         script = script.relative_to(WORK_DIR)
-    return shell_join(str(script))
+    return quote_program(str(script))
 
 
 def install_command(*requirements: str) -> str:
@@ -54,7 +51,7 @@ def install_command(*requirements: str) -> str:
         return shell_join("pipx", "runpip", Path(sys.prefix).name, "install", *requirements)
     if find_spec("pip") is None:  # uv creates environments without pip
         return shell_join("uv", "pip", "install", "--python", sys.executable, *requirements)
-    python = _shorten_program(sys.executable) if sys.platform == "win32" else shell_join(sys.executable)
+    python = _shorten_program(sys.executable) if sys.platform == "win32" else quote_program(sys.executable)
     return f"{python} {shell_join('-m', 'pip', 'install', *requirements)}"
 
 
@@ -64,22 +61,14 @@ def accounting_install_command() -> str:
 
 
 def shell_join(*words: str) -> str:
-    """Quote a command for this platform's shell."""
-    return " ".join(map(_quote_for_windows if sys.platform == "win32" else shlex.quote, words))
+    """Quote words for the user's shell. A program's path needs `quote_program` instead."""
+    return " ".join(map(quote_argument, words))
 
 
 def quote_word(word: str) -> str:
     """Quote a word for this platform's shell even if it needs no quotes, as an example of how to write others."""
     quote = '"' if sys.platform == "win32" else "'"
     return quoted if (quoted := shell_join(word)) != word else f"{quote}{word}{quote}"
-
-
-def _quote_for_windows(word: str) -> str:
-    """Quote a word for both cmd and PowerShell. Bare, `service>=99%` would write a file named `99%`."""
-    if _PLAIN_ON_WINDOWS.fullmatch(word):
-        return word
-    quoted_with_space = subprocess.list2cmdline([f" {word}"])  # it adds quotes only for a space
-    return '"' + quoted_with_space[2:]
 
 
 def _shorten_program(program: str) -> str:
@@ -89,9 +78,9 @@ def _shorten_program(program: str) -> str:
         on_path = shutil.which(name)
         if on_path and Path(on_path).parent == path.parent and Path(on_path).stem == path.stem:
             return name
-    if sys.platform == "win32" and Path.cwd() in path.parent.parents:  # PowerShell runs no path that is in quotes
-        return shell_join(str(path.relative_to(Path.cwd())))
-    return shell_join(program)
+    if sys.platform == "win32" and Path.cwd() in path.parent.parents:  # without quotes, it suits every shell
+        return quote_program(str(path.relative_to(Path.cwd())))
+    return quote_program(program)
 
 
 def read_version() -> str:

@@ -1,4 +1,4 @@
-"""Start and end users' commands.
+"""Split, start and end users' commands.
 
 A string runs in the system's shell, and a list of words runs without one. A command has no input and inherits the
 user's environment, unless the caller says otherwise. It shares our process group, so it keeps the terminal and receives
@@ -7,10 +7,15 @@ outlive ours.
 """
 
 import asyncio
+import errno
 import os
+import re
+import shlex
+import shutil
 import signal
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -19,10 +24,95 @@ from typing import Any
 
 from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
+from comun.i18n.language import _
+from comun.quoting import quote_for_cmd
 from comun.secrets import mask
 
 _NO_WINDOW = getattr(subprocess, "CREATE_NO_WINDOW", 0)  # Windows only
 _EXIT_TIMEOUT = 5.0  # seconds for killed processes to disappear
+_BATCH_SUFFIXES = (".bat", ".cmd")
+_PROGRAM_SUFFIXES = (".exe", ".com", *_BATCH_SUFFIXES)  # what Windows can start
+_NETWORK_PREFIX = r"""(?<![^\s="])\\\\(?=[^\s\\"']+\\[^\s\\"'])"""  # of \\server\share, but not of \\\\server\\share
+_QUOTED_NETWORK_PREFIX = re.compile(_NETWORK_PREFIX)
+_WINDOWS_TOKEN = re.compile(
+    rf"""
+      '[^']*'
+    | (?P<folder>"(?:[A-Za-z]:|\.\.?|\\)\\(?:[^"\\]+\\)*"(?!\S))  # "C:\my data\", whose last quote is not escaped
+    | (?P<quoted>"(?:[^"\\]|\\.)*+")
+    | (?P<path>
+        (?: {_NETWORK_PREFIX}
+          | (?<![^\s=])(?:[A-Za-z]:|\.\.?)\\(?!\\)  # a drive, or a dot folder
+          | \\(?![\s\\"'<>|&;()])                   # a backslash that escapes nothing
+        )[^\s"']*
+      )
+    | \\.
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+
+
+def split_command(command: str) -> list[str]:
+    """Split a command that runs without a shell, as `sh` would. Raises ValueError for an unclosed quote."""
+    return shlex.split(escape_windows_paths(command))
+
+
+def escape_windows_paths(command: str) -> str:
+    r"""On Windows, double the backslashes of paths, such as `tools\notify.py`, so that splitting keeps them.
+
+    The spellings of `sh` stay as they are: `tools\\notify.py`, `'tools\notify.py'`, `my\ file` and `\"`.
+    """
+
+    def escape_token(token: re.Match[str]) -> str:
+        if token["folder"] or token["path"]:
+            return token[0].replace("\\", "\\\\")
+        if token["quoted"]:  # there, a single backslash is kept anyway
+            return _QUOTED_NETWORK_PREFIX.sub(r"\g<0>\g<0>", token[0])
+        return token[0]
+
+    return _WINDOWS_TOKEN.sub(escape_token, command) if sys.platform == "win32" else command
+
+
+def prepend_own_programs(search_path: str) -> str:
+    """Return a PATH on which the suite's own `python` and `celery` come first."""
+    folders = [sysconfig.get_path("scripts")]
+    if sys.platform == "win32":  # outside a virtual environment, python.exe is not among the scripts
+        folders.append(str(Path(sys.executable).parent))
+    return os.pathsep.join((*dict.fromkeys(folders), search_path))
+
+
+def find_program(program: str, folder: Path, search_path: str | None) -> str | None:
+    """Return the file of a program that is to start in `folder` with this PATH, or None."""
+    if sys.platform == "win32":
+        return _find_windows_program(program, folder, search_path or "")
+    return shutil.which(str(folder / program) if os.sep in program else program, path=search_path)
+
+
+def _find_windows_program(program: str, folder: Path, search_path: str) -> str | None:
+    """`shutil.which` also finds what cannot start, such as `notify.js`. Before 3.12, it adds no suffix to a path."""
+    has_suffix = program.lower().endswith(_PROGRAM_SUFFIXES)
+    names = [program] if has_suffix else [program + suffix for suffix in _PROGRAM_SUFFIXES]
+    is_bare_name = Path(program).name == program
+    entries = search_path.split(os.pathsep) if is_bare_name else []
+    folders = [*(folder / entry.strip('"') for entry in entries if entry), folder, Path.cwd()]
+    candidates = (str(parent.absolute() / name) for parent in folders for name in names)
+    return next(filter(os.path.isfile, candidates), None)
+
+
+def resolve_command(words: Sequence[str], folder: Path, search_path: str | None) -> str | Sequence[str]:
+    """Return the command that starts what `find_program` finds, with the other words as its arguments.
+
+    POSIX finds that program by itself. Windows ignores the child's PATH and folder, and so needs the full path.
+    A batch file always runs in cmd, so it becomes a shell command in which `a&b` is quoted. Raises OSError.
+    """
+    if sys.platform != "win32":
+        return words
+    program = find_program(words[0], folder, search_path) or words[0]
+    resolved = (program, *words[1:])
+    if not program.lower().endswith(_BATCH_SUFFIXES):
+        return resolved
+    if any("\n" in word for word in words):  # cmd would drop the rest in silence
+        raise OSError(errno.EINVAL, _("un archivo .cmd o .bat no admite argumentos con saltos de línea"))
+    return " ".join(map(quote_for_cmd, resolved))
 
 
 def start_command(

@@ -2,6 +2,7 @@
 
 import ipaddress
 import os
+import sys
 from collections.abc import Callable, Mapping, MutableMapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
@@ -295,4 +296,8 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
 
 def get_bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return a minimal environment without secrets, for third-party programs."""
-    return {name: environ[name] for name in ("PATH", "HOME", "LANG") if name in environ}
+    names = ["PATH", "HOME", "LANG"]
+    if sys.platform == "win32":
+        names += ["SYSTEMROOT", "SYSTEMDRIVE", "WINDIR", "COMSPEC", "PATHEXT"]  # for sockets, and to start programs
+        names += ["USERPROFILE", "APPDATA", "LOCALAPPDATA", "PROGRAMDATA", "PROGRAMFILES", "TEMP", "TMP"]
+    return {name: environ[name] for name in names if name in environ}

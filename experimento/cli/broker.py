@@ -64,7 +64,8 @@ def describe_connection(broker: embedded.Broker) -> str:
     return _(
         "El broker atiende en el puerto {port}. En cada una de las demás terminales, antes que nada:\n"
         "  Linux, macOS   export BROKER_URL={tcp_url}\n"
-        "  Windows        set BROKER_URL={tcp_url}",
+        "  Windows        set BROKER_URL={tcp_url}\n"
+        '  PowerShell     $env:BROKER_URL="{tcp_url}"',
         port=broker.port,
         tcp_url=broker.tcp_url,
     )

@@ -20,8 +20,7 @@ from comun.config.settings import Settings
 from comun.i18n import language
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _
-from comun.installation import shell_join
-from comun.secrets import mask
+from comun.quoting import join_masked
 from experimento.cli import localized
 from experimento.cli.options import DEFAULT_FILE
 from experimento.cli.options import common as common_options
@@ -428,7 +427,7 @@ def _build_rerun_command(results: Sequence[FaultRun], load: FaultLoad) -> str:
 
 
 def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
-    command_line = mask(f"{language.command()} {shell_join(*sys.argv[1:])}")
+    command_line = f"{language.command()} {join_masked(*sys.argv[1:])}"
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
     rerun = _build_rerun_command(results, load)
     files.replace(folder / "faults.md", report.render_markdown(results, load, rerun))

@@ -73,7 +73,7 @@ _JOURNALS = "celery-accounting"
     Ejemplos:
       python -m experimento init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"
       python -m experimento init --curl -
-      python -m experimento init --curl @login.txt --curl @upload.txt
+      python -m experimento init --curl "@login.txt" --curl "@upload.txt"
       python -m experimento init --task shop.send_reminders --prepare "python add_reminder.py"
       python -m experimento init http://127.0.0.1:8000 --broker redis://localhost:6379/0 --out tienda/experiment.toml
     """)
@@ -190,7 +190,13 @@ def command(
         update_file(order)
     if targets := describe_queue_targets(out):
         click.echo(targets)
-    echo(_("Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {path}", path=out))
+    echo(
+        _(
+            "Escrito: {path}. Lo comprueba, con una petición: python -m experimento check {file}",
+            path=out,
+            file=shell_join(str(out)),
+        )
+    )
     if targets:
         _suggest_proof(out)
     return Exit.MET

@@ -35,7 +35,7 @@ from experimento.workload.run import RunSpec, run_and_report
       python -m experimento load --require "service>=99.9%" --require "p99<500ms" --require "lost==0"
       python -m experimento load --threads 50 --requests 1000 --pause 0 --until-decided
       python -m experimento load --rate 100/s --duration 80s --outage 20
-      python -m experimento load --shape '10/s..200/s 30s, 200/s 1min, 1000/s 5s'
+      python -m experimento load --shape "10/s..200/s 30s, 200/s 1min, 1000/s 5s"
       python -m experimento load --experiment examples/store/experiment.toml
 
     Termina con 0 si cumple, 1 si no cumple, 2 si no es concluyente, 3 si hay peticiones perdidas o duplicadas o la

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from comun.quoting import spell_export, spell_python_path_export
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Change, Fact, Scope
 from experimento.journal.workers import Configuration
@@ -169,7 +170,7 @@ def _override_package(block: _Block, installed: str) -> Iterator[Snippet]:
 
 
 def _select_module(variable: str, value: str) -> Snippet:
-    lines = (f"export {variable}={value}", 'export PYTHONPATH="$PWD${PYTHONPATH:+:$PYTHONPATH}"')
+    lines = (spell_export(variable, value), spell_python_path_export())
     return Snippet(Fact("in_environment"), lines)
 
 

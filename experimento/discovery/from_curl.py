@@ -3,7 +3,6 @@
 import json
 import os
 import re
-import sys
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
@@ -18,7 +17,7 @@ from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
-from comun.secrets import mask
+from comun.quoting import chain_commands, join_masked, quote_program, spell_export
 from comun.text import clean
 from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser, RequestRefused, read_reason
@@ -319,7 +318,7 @@ def _correct_command(order: DiscoveryRequest, address: str, redirect: Redirect) 
     if order.file.exists() or order.env_file.exists():
         words.append("--force")
     arguments = shell_join(*words)
-    return _("python -m experimento init {arguments}", arguments=arguments) if mask(arguments) == arguments else ""
+    return _("python -m experimento init {arguments}", arguments=arguments) if join_masked(*words) == arguments else ""
 
 
 def _describe_match(match: RequestMatch, status: int) -> str:
@@ -365,7 +364,7 @@ def explain_missing_trace(observer: JournalObserver, status: int, *, may_be_dupl
 def _spell_install_command(python: str) -> str:
     """Return the command that installs the journal for an interpreter, whose virtual environment may lack pip."""
     home = Path(python).parent.parent
-    program = shell_join(python)
+    program = quote_program(python)
     with_pip = f"{program} -m {accounting_install_command()}"
     try:
         configuration = (home / "pyvenv.cfg").read_bytes()
@@ -374,8 +373,8 @@ def _spell_install_command(python: str) -> str:
     if any(home.glob("lib/*/site-packages/pip")) or any(home.glob("Lib/site-packages/pip")):
         return with_pip
     if re.search(rb"^uv *=", configuration, re.MULTILINE):
-        return f"uv {accounting_install_command()} --python {program}"
-    return f"{program} -m ensurepip && {with_pip}"
+        return f"uv {accounting_install_command()} --python {shell_join(python)}"
+    return chain_commands(f"{program} -m ensurepip", with_pip)
 
 
 def explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
@@ -388,10 +387,7 @@ def explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
     }
     installs = [_spell_install_command(python) for python in sorted(pythons)]
     settings = {"CELERY_LOADER": _LOADER, "CELERY_ACCOUNTING_DIR": str(Path.cwd() / machine.JOURNALS)}
-    exports = [
-        f'set "{name}={value}"' if sys.platform == "win32" else f"export {name}={shell_join(value)}"
-        for name, value in settings.items()
-    ]
+    exports = [spell_export(name, value) for name, value in settings.items()]
     lines = "".join(f"\n    {line}" for line in (*(installs or [accounting_install_command()]), *exports))
     return _("Active los diarios en el entorno de la aplicación, reinicie su servidor y sus trabajadores, y repita con "
              "--force:{lines}", lines=lines)  # fmt: skip

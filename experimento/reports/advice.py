@@ -5,7 +5,7 @@ from math import ceil
 
 from comun.i18n import language
 from comun.i18n.language import _
-from comun.installation import shell_join
+from comun.quoting import join_masked
 from comun.text import clean
 from experimento.judgement.models import Summary
 from experimento.stats.intervals import ALPHA
@@ -48,7 +48,7 @@ def _build_load_command(summary: Summary, seconds: int, outage: str | None, opti
         if item["subject"] not in (MASKED, *OF_MONITOR):  # only `faults run` takes these
             words += ["--require", item["text"]]
     words += options or _list_system_options(summary)
-    return clean(f"{language.command()} {shell_join(*words)}", _LONGEST_COMMAND)
+    return clean(f"{language.command()} {join_masked(*words)}", _LONGEST_COMMAND)
 
 
 def _list_system_options(summary: Summary) -> list[str]:

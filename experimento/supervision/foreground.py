@@ -15,6 +15,7 @@ from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT, shell_join
 from comun.ledger_format import ANSWERS, LOGS
 from comun.messages import Role
+from comun.quoting import quote_program
 from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import last_run, storage
@@ -193,4 +194,4 @@ def _format_python_command() -> str:
     program = Path(sys.executable)
     if Path(shutil.which("python") or "") == program or not program.is_relative_to(ROOT):
         return "python"
-    return str(program.relative_to(ROOT))
+    return quote_program(str(program.relative_to(ROOT)))

@@ -2,10 +2,8 @@
 
 import os
 import re
-import shlex
-import shutil
 import socket
-import sysconfig
+import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -23,6 +21,7 @@ from comun.inputs.toml_reader import KeyPath
 from comun.inputs.typed_file import Table, TypedFile, parsed_by
 from comun.messages import Role
 from comun.secrets import is_secret
+from comun.shell import escape_windows_paths, find_program, prepend_own_programs, split_command
 from comun.text import clean
 from experimento.supervision.plan import WORKERS, ChildSpec
 
@@ -65,6 +64,8 @@ def _parse_environment(value: object) -> dict[str, str]:
         re.fullmatch(r"[^=\0]+", name) and type(item) in (str, int, bool) for name, item in value.items()
     ):  # a float has lost its spelling: 3.10 would become 3.1
         raise ValueError(_("una tabla de textos, números enteros o booleanos; un decimal va entre comillas"))
+    if sys.platform == "win32":  # there, `Path` replaces `PATH`
+        value = {name.upper(): item for name, item in value.items()}
     return {name: item if isinstance(item, str) else str(item).lower() for name, item in value.items()}
 
 
@@ -169,25 +170,26 @@ def _find_errors(service: Service, environment: Mapping[str, str]) -> Iterator[t
         yield table, _("ese nombre es de un proceso de la suite")
     elif not os.path.isdir(service.directory):  # noqa: PTH112 - Path.is_dir raises for a name that is too long
         yield (*table, "directory"), _("no existe el directorio {directory}", directory=service.directory)
-    elif not shutil.which(service.directory / program if os.sep in program else program, path=search_path):
+    elif not find_program(program, service.directory, search_path):
         reason = _("no se encuentra el programa «{program}», o no es ejecutable", program=clean(program))
         yield (*table, "command"), reason
 
 
 def _split_command(command: str, warn: Callable[[str], None]) -> list[str]:
     """Split a command as a shell would. Raises ValueError for syntax that only a shell can run."""
-    unquoted = _QUOTED.sub("_", variables.REFERENCE.sub("_", command))
+    unquoted = _QUOTED.sub("_", escape_windows_paths(variables.REFERENCE.sub("_", command)))
     if quote := re.search(rf"(?<![^\s=]){text_reader.TYPOGRAPHIC_QUOTE.pattern}", unquoted):
         raise ValueError(text_reader.describe_quote(quote[0]))
     if syntax := _SHELL_SYNTAX.search(unquoted) or _LIKELY_SHELL_SYNTAX.search(unquoted):
-        reason = _('«{syntax}» no pasa por un shell; para usar uno: ["sh", "-c", "…"]', syntax=syntax[0])
+        example = '["cmd", "/c", "…"]' if sys.platform == "win32" else '["sh", "-c", "…"]'
+        reason = _("«{syntax}» no pasa por un shell; para usar uno: {example}", syntax=syntax[0], example=example)
         if syntax.re is _SHELL_SYNTAX:
             raise ValueError(reason)
         warn(reason)
-    # A default may have spaces, and an escape has quotes: hide them from shlex.
+    # A default may have spaces, and an escape has quotes: hide them from the splitter.
     references = [match[0] for match in variables.REFERENCE.finditer(command)][::-1]
     try:
-        words = shlex.split(variables.REFERENCE.sub("\ud800", command))
+        words = split_command(variables.REFERENCE.sub("\ud800", command))
     except ValueError:
         raise ValueError(_("tiene unas comillas sin cerrar")) from None
     return [re.sub("\ud800", lambda _mark: references.pop(), word) for word in words]
@@ -199,7 +201,7 @@ def build_environment(settings: Settings) -> dict[str, str]:
     The suite's own scripts come first on PATH, so `python` and `celery` work without an activated virtual environment.
     """
     environment = settings.environment()
-    environment["PATH"] = os.pathsep.join((sysconfig.get_path("scripts"), environment.get("PATH", os.defpath)))
+    environment["PATH"] = prepend_own_programs(environment.get("PATH", os.defpath))
     environment["PYTHONUNBUFFERED"] = "1"  # its output is a pipe
     return environment
 
@@ -221,7 +223,7 @@ def _keep_celery_url(command: tuple[str, ...]) -> tuple[str, ...]:
     The address itself would show its password in `ps`. The user's own `--broker` comes later, and so prevails.
     """
     for index, word in enumerate(command):
-        is_program = index == 0 and Path(word).name == "celery"
+        is_program = index == 0 and Path(word).name.lower() in ("celery", "celery.exe")
         is_module = command[index - 1 : index + 1] == ("-m", "celery") and Path(command[0]).name.startswith("python")
         if is_program or is_module:
             return (*command[: index + 1], "--broker=", *command[index + 1 :])

@@ -24,6 +24,7 @@ from pathlib import Path
 from typing import Any
 
 from comun.installation import WORK_DIR
+from comun.shell import resolve_command
 
 IS_WINDOWS = sys.platform == "win32"
 # Constants of the Windows API.
@@ -95,23 +96,21 @@ class JobLauncher:
         **_posix_options: object,
     ) -> JobProcess:
         """Start a program, with the descriptor `output` as its stdout and stderr. Raises OSError."""
-        program, *arguments = argv
+        folder = directory or WORK_DIR
         variables = {**(environment or self._environment), "PYTHONIOENCODING": "utf-8:backslashreplace"}
-        if program == sys.executable and sys.prefix != sys.base_prefix:
-            # A venv's python.exe only starts the real one, whose PID is in the heartbeats. Skip it, as
-            # `multiprocessing` does.
-            program = getattr(sys, "_base_executable", program)
-            variables["__PYVENV_LAUNCHER__"] = sys.executable
-        process = await asyncio.create_subprocess_exec(
-            program,
-            *arguments,
-            stdin=DEVNULL,
-            stdout=output,
-            stderr=output,
-            cwd=directory or WORK_DIR,
-            env=variables,
-            creationflags=_CREATE_NEW_PROCESS_GROUP,
-        )
+        command = resolve_command(argv, folder, variables.get("PATH"))
+        streams = {"stdin": DEVNULL, "stdout": output, "stderr": output}
+        options: dict[str, Any] = {"cwd": folder, "creationflags": _CREATE_NEW_PROCESS_GROUP, **streams}
+        if isinstance(command, str):
+            process = await asyncio.create_subprocess_shell(command, env=variables, **options)
+        else:
+            program, *arguments = command
+            if Path(program) == Path(sys.executable) and sys.prefix != sys.base_prefix:
+                # A venv's python.exe only starts the real one, whose PID is in the heartbeats. Skip it, as
+                # `multiprocessing` does.
+                program = getattr(sys, "_base_executable", program)
+                variables["__PYVENV_LAUNCHER__"] = sys.executable
+            process = await asyncio.create_subprocess_exec(program, *arguments, env=variables, **options)
         try:
             return JobProcess(process)
         except OSError:

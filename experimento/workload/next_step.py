@@ -7,7 +7,7 @@ from math import ceil
 from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from comun.installation import shell_join
-from comun.secrets import mask
+from comun.quoting import join_masked
 from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.reports.advice import build_open_load_command
@@ -29,7 +29,7 @@ def describe_next_step(
     if summary["run"]["interrupted"]:
         return ""
     if summary.get("problems"):
-        command = mask(f"{program} {shell_join(*words)}".rstrip())
+        command = f"{program} {join_masked(*words)}".rstrip()
         return _("Cuando todo esté en marcha, repita la prueba: {command}", command=command)
     file = "" if order.system.is_suite else f" --experiment {shell_join(str(order.system.file))}"
     if summary["exit"] == Exit.INCONCLUSIVE:
@@ -96,7 +96,7 @@ def _advise_after_refusals(order: RunSpec, options: str, words: Sequence[str], r
 
 def _advise_capacity(options: str, words: Sequence[str]) -> str:
     if criteria := _keep_options(words, _CAPACITY_OPTIONS):
-        options += f" {mask(shell_join(*criteria))}"
+        options += f" {join_masked(*criteria)}"
     return _("Para hallar la carga con la que cumple: python -m experimento capacity{options}", options=options)
 
 
@@ -222,7 +222,7 @@ def replace_options(program: str, words: Sequence[str], values: Mapping[str, str
         words = _drop_option(words, option)
         if value is not None:
             words = [*words, option, value]
-    return mask(f"{program} {shell_join(*words)}")
+    return f"{program} {join_masked(*words)}"
 
 
 def _keep_options(words: Sequence[str], options: Collection[str]) -> list[str]:

@@ -17,6 +17,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, joined
+from comun.installation import shell_join
 from comun.secrets import mask
 from experimento.exits import Exit
 from experimento.journal.rotation import pin_segments
@@ -201,7 +202,10 @@ def run_and_report(
         result = run.carry_out(folder, show)
     except KeyboardInterrupt:
         echo(
-            _("Abandonado. Lo que se hizo se puede juzgar con: python -m experimento report {path}", path=folder),
+            _(
+                "Abandonado. Lo que se hizo se puede juzgar con: python -m experimento report {path}",
+                path=shell_join(str(folder)),
+            ),
             err=True,
         )
         raise

@@ -13,7 +13,7 @@ import pytest
 from comun.config.settings import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
-FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "dependencies.py", "secrets.py")
+FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "quoting.py", "dependencies.py", "secrets.py")
 
 
 @pytest.fixture

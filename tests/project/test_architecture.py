@@ -113,7 +113,7 @@ def test_what_another_package_uses_says_what_it_does(modules: list[Module]) -> N
     assert silent == []
 
 
-def test_the_environment_is_read_for_the_settings_and_for_the_language_only(modules: list[Module]) -> None:
+def test_the_environment_is_read_for_the_settings_the_language_and_the_shell_only(modules: list[Module]) -> None:
     readers = {
         str(module)
         for module in modules
@@ -125,7 +125,8 @@ def test_the_environment_is_read_for_the_settings_and_for_the_language_only(modu
             and {a.name for a in node.names} & {"environ", "getenv"}
         )
     }
-    assert readers == {"comun/config/settings.py", "comun/i18n/language.py", "celery_accounting/settings.py"}
+    used_before_the_settings = {"comun/i18n/language.py", "comun/quoting.py"}
+    assert readers == {"comun/config/settings.py", "celery_accounting/settings.py", *used_before_the_settings}
 
 
 def test_no_module_of_a_role_is_named_like_an_installed_one(modules: list[Module]) -> None:

@@ -2,7 +2,7 @@
 
     python -m tests.windows.wine [PYTEST OPTIONS]
 
-The first run installs Debian 13 with Wine and Redis, conda-forge's Windows Python and the Windows wheels into CACHE.
+The first run installs Debian 13 with Wine and Redis, PowerShell, a Windows Python and the Windows wheels into CACHE.
 Each run then has network, mount and PID namespaces of its own, so ports 5000 and 6379 are free, and no process
 outlives it. It tests a copy of the working tree with CRLF line endings, in a folder whose name has a space and accents.
 """
@@ -35,6 +35,7 @@ CACHE = Path(os.environ.get("WINE_CACHE") or Path(tempfile.gettempdir()) / "expe
 SYSTEM = CACHE / "debian"  # Debian 12's Wine 8 cannot load pydantic_core
 DRIVE = SYSTEM / "prefix/drive_c"
 CHECKOUT = DRIVE / "users/José Muñoz/suite"
+POWERSHELL = CACHE / "powershell"  # for Linux
 PYTHON_VERSION = "3.12"
 TIMEOUT = int(
     os.environ.get("WINE_TIMEOUT", "300")
@@ -194,6 +195,7 @@ def _install_system() -> None:
     # micromamba also leaves a `lib`, which Windows cannot tell from `Lib`.
     python = DRIVE / "python"
     _install_once("python", [*conda, "-p", python, f"python={PYTHON_VERSION}"], ["rm", "-rf", python / "lib"])
+    _install_once("powershell", ["micromamba", "create", "-y", "-c", "conda-forge", "-p", POWERSHELL, "powershell"])
     pip = [sys.executable, "-m", "pip", "download", "--no-deps", "--only-binary", ":all:", "-d", DRIVE / "wheels"]
     target = ["--platform", "win_amd64", "--python-version", PYTHON_VERSION]
     _install_once(f"wheels-{_digest_requirements()}", [*pip, *target, *_list_windows_pins()])

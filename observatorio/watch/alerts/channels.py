@@ -3,18 +3,19 @@
 import hashlib
 import json
 import logging
-import shlex
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
+from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
-from comun.shell import running_command
+from comun.shell import prepend_own_programs, resolve_command, running_command, split_command
 from observatorio.watch.alerts.delivery import Delivery, RecipientHistory
 from observatorio.watch.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
 
@@ -137,9 +138,13 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
 
 def run(command: str, alert: Mapping[str, Any]) -> None:
     """Run a command without a shell, with the alert as JSON on stdin. Raises if it fails or times out."""
-    text = json.dumps(alert, ensure_ascii=False) + "\n"
-    options = {"env": get_bare_environment(), "stdin": subprocess.PIPE, "stderr": None}
-    with running_command(shlex.split(command), None, **options) as process:
+    is_windows = sys.platform == "win32"
+    text = json.dumps(alert, ensure_ascii=is_windows) + "\n"  # there, a program reads its input in a local code page
+    environment = get_bare_environment()
+    if is_windows:  # its PATH often has no `python`, or only a link to the Microsoft Store
+        environment["PATH"] = prepend_own_programs(environment.get("PATH", ""))
+    resolved = resolve_command(split_command(command), Path(), environment.get("PATH"))
+    with running_command(resolved, None, env=environment, stdin=subprocess.PIPE, stderr=None) as process:
         process.communicate(text.encode(), TIMEOUT)
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, process.args)
