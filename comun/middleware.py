@@ -73,6 +73,8 @@ _DETAILS = {
     405: N_("Esa dirección no admite ese método."),
 }  # these replace Werkzeug's English descriptions
 _ONLY_FROM_PANEL = N_("Solo la página del propio monitor inicia o detiene ejecuciones.")
+_ADD_OWN_SITE = N_("Si la página es suya, como tras un proxy que cambia Host, añada su nombre a MONITOR_HOSTS.")
+_KEEP_HOST = N_("Un proxy debe conservar la cabecera Host, y ese nombre debe estar en MONITOR_HOSTS.")
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
@@ -326,7 +328,8 @@ def make_guard(
             if target_token := heartbeat_tokens.get(name):
                 return _check_target_token(target_token, environ, path_token)
         if cross_site_refusal and _names_foreign_page(environ, own_sites):
-            return Forbidden(_(cross_site_refusal))
+            remedy = _KEEP_HOST if cross_site_refusal == _ONLY_FROM_PANEL else _ADD_OWN_SITE
+            return Forbidden(f"{_(cross_site_refusal)} {_(remedy)}")
         return check_access(environ)
 
     def check_access(environ: Environ) -> HTTPException | None:
@@ -490,10 +493,11 @@ def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException 
     means that the request was authenticated with the monitor's token. Without a token the client must be local, even if
     the monitor allows public access.
     """
-    origin = environ.get("HTTP_ORIGIN")
-    is_foreign = origin is not None and _is_foreign_page(origin, environ.get("HTTP_HOST", ""))
-    if is_foreign or environ.get("HTTP_SEC_FETCH_SITE", "same-origin") != "same-origin":
+    if environ.get("HTTP_SEC_FETCH_SITE", "same-origin") != "same-origin":
         return Forbidden(_(_ONLY_FROM_PANEL))
+    origin = environ.get("HTTP_ORIGIN")
+    if origin is not None and _is_foreign_page(origin, environ.get("HTTP_HOST", "")):
+        return Forbidden(f"{_(_ONLY_FROM_PANEL)} {_(_KEEP_HOST)}")
     if not has_token and not is_local(environ.get("REMOTE_ADDR")):
         return Forbidden(_("Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."))
     return None

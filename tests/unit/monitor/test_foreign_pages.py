@@ -5,7 +5,7 @@ import base64
 import pytest
 from flask import Flask
 
-from comun.middleware import make_guard, protect
+from comun.middleware import check_may_start_runs, make_guard, protect
 from tests.support.served import Served
 
 HOST = "monitor.test:5000"
@@ -54,6 +54,22 @@ def request_status(route, headers, token=""):
 )
 def test_another_sites_page_causes_no_work(route, headers, status):
     assert request_status(route, headers) == status
+
+
+@pytest.mark.parametrize("path", ["/status", "/heartbeat/job", "/api/comparison"])
+def test_behind_a_proxy_that_rewrites_host_the_error_names_the_setting_that_cures_it(path):
+    environ = {"PATH_INFO": path, "HTTP_HOST": "127.0.0.1:5000", "HTTP_REFERER": "http://panel.test/"}
+    assert "MONITOR_HOSTS" in make_guard(token="", allow_public=False)(environ).description
+    assert make_guard(token="", allow_public=False, hosts=["panel.test"])(environ) is None
+
+
+def test_starting_a_run_behind_a_proxy_asks_to_keep_host():
+    request = {"PATH_INFO": "/api/runs", "REQUEST_METHOD": "POST", "HTTP_ORIGIN": "http://panel.test"}
+    rewritten = {**request, "HTTP_HOST": "127.0.0.1:5000"}
+    for error in (make_guard(token="", allow_public=False)(rewritten), check_may_start_runs(rewritten, has_token=True)):
+        assert "conservar la cabecera Host" in error.description
+        assert "MONITOR_HOSTS" in error.description
+    assert check_may_start_runs({**request, "HTTP_HOST": "panel.test"}, has_token=True) is None
 
 
 @pytest.mark.parametrize("route", ["GET /index", "GET /api/runs", "GET /badge/availability.svg", "GET /health/live"])
