@@ -6,6 +6,7 @@ import re
 from collections import Counter, defaultdict
 from contextlib import contextmanager
 from email import message_from_bytes, policy
+from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 import requests
@@ -26,6 +27,14 @@ from tests.support.waiting import free_port
 # `losing` hangs up without keeping it, which the sender cannot distinguish from `silent`.
 SMTP_REPLIES = {"gone": "550 No such user", "busy": "451 Try later", "limited": "421 Too many messages"}
 HTTP_STATUSES = {"gone": 410, "busy": 503, "limited": 429}
+
+
+class Refusal(NamedTuple):
+    """A fault of the chat server, given as its exact response."""
+
+    status: int
+    retry_after: str = ""
+    body: str = "{}"
 
 
 class Homeserver:
@@ -79,11 +88,20 @@ class ChatHandler(stub.Handler):
         if self.path.startswith("/_matrix/"):
             self._serve_matrix(text)
             return
+        if self.path.endswith(("/login", "/logout", "/token", "/access_token")):
+            self._serve_login()
+            return
         fields = json.loads(text) if text.startswith("{") else dict(parse_qsl(text))
         named = [str(fields[name]) for name in ("chat_id", "channel", "topic", "To") if name in fields]
         self._receive(text, fields.get("recipients") or named or ["hook"])
 
     do_GET = do_PUT = do_POST
+
+    def _serve_login(self):
+        """Answer with the fields of both OAuth and Rocket.Chat."""
+        self.server.inboxes.attempts["logout" if self.path.endswith("/logout") else "login"] += 1
+        rocket_chat = {"status": "success", "data": {"authToken": "SECRET", "userId": "bot"}}
+        self.answer(200, {"access_token": "SECRET", "expires_in": 3_600, **rocket_chat})
 
     def _serve_matrix(self, text):
         inboxes = self.server.inboxes
@@ -105,6 +123,10 @@ class ChatHandler(stub.Handler):
             if not inboxes.faults.get(room):
                 homeserver.transactions.add((token, room, transaction))
             self._receive(text, [room])
+        elif action == "createRoom":
+            self.answer(200, {"room_id": "!new:example.org"})
+        elif action == "join" and arguments[0].startswith("#new"):
+            self.answer(404, {"errcode": "M_NOT_FOUND"})
         elif action == "join":
             self.answer(200, {"room_id": arguments[0]})
         else:
@@ -115,13 +137,20 @@ class ChatHandler(stub.Handler):
         faults = [inboxes.find_fault(recipient, text) for recipient in recipients]
         for recipient, fault in zip(recipients, faults, strict=True):
             inboxes.attempts[recipient] += 1
-            if fault not in (*HTTP_STATUSES, "losing"):
+            if fault not in (*HTTP_STATUSES, "losing") and not isinstance(fault, Refusal):
                 inboxes.texts[recipient].append(text)
         self._reply(next(filter(None, faults), None), is_batch=len(recipients) > 1)
 
     def _reply(self, fault, *, is_batch):
         if fault in ("silent", "losing"):
             self.close_connection = True
+        elif isinstance(fault, Refusal):
+            self.send_response(fault.status)
+            if fault.retry_after:
+                self.send_header("Retry-After", fault.retry_after)
+            self.send_header("Content-Length", str(len(fault.body)))
+            self.end_headers()
+            self.wfile.write(fault.body.encode())
         elif fault == "hanging":
             self.hang()
         elif fault == "gone" and self.path.endswith("chat.postMessage"):

@@ -11,8 +11,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from operator import attrgetter
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 import redis
 
@@ -51,6 +52,13 @@ class _Backoff:
         return max(0.0, self.start + self.pause - now) if now >= self.start else 0.0
 
 
+class _Obstacle(NamedTuple):
+    """Why an alert is deferred."""
+
+    missing: tuple[str, ...]
+    is_refused: bool
+
+
 class Courier:
     """Delivers one channel's backlog. It never sleeps: its owner calls `deliver_next` from a loop."""
 
@@ -79,9 +87,10 @@ class Courier:
         self._clock = clock
         self._history = RecipientHistory()
         self._spared: dict[str, _Backoff] = {}  # the recipients whom the first attempt at a new alert leaves out
+        self._limits: dict[str, _Backoff] = {}  # the recipients who asked for a pause; every attempt leaves them out
         self._queue_backoff = _Backoff()
         # Deferred alerts that fail alike share a backoff, so a dead address is not tried once for each target.
-        self._backoffs: defaultdict[object, _Backoff] = defaultdict(_Backoff)
+        self._backoffs: defaultdict[_Obstacle, _Backoff] = defaultdict(_Backoff)
         self._reading = _Backoff()  # of the deferred alerts, which may be thousands
         self._has_resumed = False
 
@@ -110,8 +119,8 @@ class Courier:
 
     def _try_queued(self, delivery: Delivery) -> None:
         attempt = self._queue_backoff.failures + 1
-        spared = [recipient for recipient, pause in self._spared.items() if pause.measure_wait(self._clock())]
-        failure = self._attempt(delivery, str(attempt), spared if attempt == 1 else ())
+        spared = _list_paused(self._spared, self._clock()) if attempt == 1 else []
+        failure = self._attempt(delivery, str(attempt), spared)
         health.record_attempt(self._client, self._name, failure)
         makes_way = delivery.may_have_arrived or delivery.is_refused or attempt >= self._attempts
         if failure and not makes_way:
@@ -130,16 +139,22 @@ class Courier:
         has_advanced = failure is None or len(delivery.receipts) > receipts
         if failure and not has_advanced:
             self._extend(backoff, failure, is_refused=was_refused)
+        elif not was_refused:
+            backoff.failures = 0
         self._settle(delivery, failure)
         return has_advanced
 
     def _attempt(self, delivery: Delivery, number: str, spared: Collection[str] = ()) -> Exception | None:
+        spared = {*spared, *_list_paused(self._limits, self._clock())}
         try:
             delivery.attempt(self._deliver, self._clock(), self._history, spared, partial(self._save, delivery))
         except FAILURES as exc:
             self._report(f"alert channel={self._name} attempt={number} failed={describe(exc)}")
-            if isinstance(exc, RecipientsFailed) and exc.is_partial:
-                self._spare_recipients([miss for miss in exc.misses if miss.recipient not in spared], delivery.tried)
+            if isinstance(exc, RecipientsFailed):
+                new_misses = [miss for miss in exc.misses if miss.recipient not in spared]
+                self._record_limits(new_misses)
+                if exc.is_partial:
+                    self._spare_recipients(new_misses, delivery.tried)
             return exc
         self._spared = {name: pause for name, pause in self._spared.items() if name not in delivery.missing}
         return None
@@ -150,18 +165,31 @@ class Courier:
             self._backlog.settle(delivery, is_finished=False)
 
     def _spare_recipients(self, misses: Iterable[Miss], tried: float) -> None:
-        """Defer the next alerts of those who hang or ask for a pause. Ten alerts would cost the others ten timeouts."""
+        """Defer the next alerts of those who hang. Ten alerts would cost the others ten timeouts."""
         now = self._clock()
         for miss in misses:
             may_hang = now - tried >= SLOW_ATTEMPT and miss.kind is not FailureKind.REFUSED
-            pause = max(read_retry_after(miss.error, now), self._longest_pause if may_hang else 0.0)
-            self._spared[miss.recipient] = _Backoff(start=now, pause=pause)
+            self._spared[miss.recipient] = _Backoff(start=now, pause=self._longest_pause if may_hang else 0.0)
+
+    def _record_limits(self, misses: Iterable[Miss]) -> None:
+        """Note how long each recipient asks to be left alone. A 429 gets at least the first pause."""
+        now = self._clock()
+        for miss in misses:
+            shortest = self._first_pause if miss.status == HTTPStatus.TOO_MANY_REQUESTS else 0.0
+            self._limits[miss.recipient] = _Backoff(start=now, pause=max(shortest, read_retry_after(miss.error, now)))
+
+    def _measure_limit(self, recipients: Iterable[str], now: float) -> float:
+        """Return the seconds until any of these recipients may be tried. One who asks for an hour delays no other."""
+        waits = (self._limits.get(recipient, _Backoff()).measure_wait(now) for recipient in recipients)
+        return min(waits, default=0.0)
 
     def _settle(self, delivery: Delivery, failure: Exception | None) -> None:
         self._reading = _Backoff()
         if failure is None:
-            for backoff in self._backoffs.values():
+            for obstacle, backoff in self._backoffs.items():
                 backoff.pause = 0.0
+                if not obstacle.is_refused:  # or the sixth 429 of a long backlog would cost 30 s, despite the progress
+                    backoff.failures = 0
         elif not (backoff := self._get_backoff(delivery)).measure_wait(self._clock()):
             self._extend(backoff, failure, is_refused=delivery.is_refused)
         self._backlog.settle(delivery, is_finished=failure is None)
@@ -189,6 +217,8 @@ class Courier:
         """Return the seconds until a deferred alert is due."""
         if rest := delivery.measure_rest(self._deliver, now, self._history):
             return rest
+        if limit := self._measure_limit(delivery.missing, now):
+            return limit
         backoff = self._get_backoff(delivery)
         accepted_at = self._history.accepted_at
         is_mended = any(accepted_at.get(recipient, 0.0) > backoff.start for recipient in delivery.missing)
@@ -202,8 +232,16 @@ class Courier:
         backoff.start = self._clock()
         longest = LONGEST_REFUSED_PAUSE if is_refused else self._longest_pause
         pause = compute_pause(backoff.failures, self._first_pause, longest)
-        backoff.pause = max(pause, read_retry_after(failure, backoff.start))
+        if isinstance(failure, RecipientsFailed):
+            requested = self._measure_limit((miss.recipient for miss in failure.misses), backoff.start)
+        else:
+            requested = read_retry_after(failure, backoff.start)
+        backoff.pause = max(pause, requested)
 
 
-def _name_obstacle(delivery: Delivery) -> object:
-    return delivery.missing, delivery.is_refused
+def _list_paused(pauses: Mapping[str, _Backoff], now: float) -> list[str]:
+    return [recipient for recipient, pause in pauses.items() if pause.measure_wait(now)]
+
+
+def _name_obstacle(delivery: Delivery) -> _Obstacle:
+    return _Obstacle(delivery.missing, delivery.is_refused)

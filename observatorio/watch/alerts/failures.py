@@ -5,17 +5,27 @@ import smtplib
 import subprocess
 import traceback
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from enum import Enum, auto
 from http import HTTPStatus
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from comun.http.retry_after import parse_retry_after
 from comun.i18n.language import _
 from comun.reasons import reason
 
+if TYPE_CHECKING:
+    import requests
+
 FAILURES = (OSError, ValueError, subprocess.SubprocessError)  # the errors of a failed delivery
 LONGEST_RETRY_AFTER = 3_600.0  # seconds
-RATE_LIMIT_PAUSE = 30.0  # seconds
+RATE_LIMIT_PAUSE = 10.0  # seconds that a plugin may sleep through; the courier schedules any longer wait
+_WAIT_FIELDS = {  # the path to a wait in a JSON body → its unit in seconds
+    ("retry_after",): 1.0,  # Discord
+    ("parameters", "retry_after"): 1.0,  # Telegram
+    ("retry_after_ms",): 0.001,  # Matrix
+    ("retryAfterSeconds",): 1.0,  # LFG Alarm
+}
 _RETRY_STATUSES = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.CONFLICT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS)
 
 
@@ -29,10 +39,17 @@ class FailureKind(Enum):
 class DeliveryFailed(OSError):
     """Raised when a service does not accept an alert. The message holds no secret."""
 
-    def __init__(self, *args: object, kind: FailureKind = FailureKind.TRANSIENT, status: int | None = None) -> None:
+    def __init__(
+        self,
+        *args: object,
+        kind: FailureKind = FailureKind.TRANSIENT,
+        status: int | None = None,
+        retry_after: float = 0.0,
+    ) -> None:
         super().__init__(*args)
         self.kind = kind
         self.status = status  # HTTP
+        self.retry_after = retry_after  # the seconds that the service asks to wait
 
 
 class Miss(NamedTuple):
@@ -42,6 +59,11 @@ class Miss(NamedTuple):
     error: Exception
     kind: FailureKind
     label: str = ""  # for people; empty if the channel has no other recipient
+
+    @property
+    def status(self) -> int | None:
+        """The HTTP status with which an Apprise service answered, if it did."""
+        return self.error.status if isinstance(self.error, DeliveryFailed) else None
 
 
 class RecipientsFailed(DeliveryFailed):
@@ -78,14 +100,34 @@ def classify_status(status: int) -> FailureKind:
 
 
 def read_retry_after(failure: Exception, now: float) -> float:
-    """Return the seconds that a refusal's Retry-After header asks for, as a number or a date; 0 without one."""
+    """Return the seconds that a refusal asks to wait, or 0. Of several recipients' waits, return the longest."""
     if isinstance(failure, RecipientsFailed):
         return max(read_retry_after(miss.error, now) for miss in failure.misses)
-    if isinstance(failure, DeliveryFailed):  # Apprise does not pass the header on
-        return RATE_LIMIT_PAUSE if failure.status == HTTPStatus.TOO_MANY_REQUESTS else 0.0
+    if isinstance(failure, DeliveryFailed):
+        return min(failure.retry_after, LONGEST_RETRY_AFTER)
     response = getattr(failure, "response", None)
-    text = "" if response is None else response.headers.get("Retry-After", "").strip()
-    return min(parse_retry_after(text, now) or 0.0, LONGEST_RETRY_AFTER)
+    return 0.0 if response is None else read_requested_wait(response, now)
+
+
+def read_requested_wait(response: "requests.Response", now: float, *, is_streamed: bool = False) -> float:
+    """Return the seconds that a response asks to wait, in Retry-After or else in its JSON body; 0 if it names none.
+
+    A streamed body is left unread, since it may have no end.
+    """
+    wait = parse_retry_after(response.headers.get("Retry-After", "").strip(), now)
+    if wait is None and not is_streamed:
+        wait = _read_wait_in_body(response)
+    return min(wait or 0.0, LONGEST_RETRY_AFTER)
+
+
+def _read_wait_in_body(response: "requests.Response") -> float:
+    for path, unit in _WAIT_FIELDS.items():
+        with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):  # any other body
+            value = response.json()
+            for key in path:
+                value = value[key]
+            return max(0.0, float(value) * unit)
+    return 0.0
 
 
 def describe(failure: Exception) -> str:

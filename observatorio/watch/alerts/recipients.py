@@ -1,26 +1,29 @@
 """Follow an Apprise plugin through its recipients, to skip those who have an alert and to learn why others fail.
 
 Apprise returns one result for a whole URL. But a plugin asks `is_delivered` before each recipient and each part of a
-split message, and calls `mark_delivered` after it. What it logs in between is about that recipient.
+split message, and calls `mark_delivered` after it. What it requests and logs in between is about that recipient.
 """
 
 import logging
-import re
 import smtplib
 import sys
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from functools import partial
+from datetime import timedelta
+from functools import partial, wraps
 from http import HTTPStatus
 from typing import Any
 
+import requests
+
 from observatorio.watch.alerts.delivery import hash_values
-from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed
+from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed, read_requested_wait
 
 _current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
-_RESPONSE_LINE = re.compile(r'" ([1-5]\d\d) \S+$')  # of urllib3: `"POST /topic HTTP/1.1" 429 87`
+_send_request = requests.Session.send
 
 
 @dataclass(slots=True)
@@ -33,6 +36,11 @@ class Recipient:
     error: OSError | None = None
     statuses: list[int] = field(default_factory=list)  # HTTP
     warnings: list[str] = field(default_factory=list)  # may hold secrets
+    retry_after: float = 0.0  # the seconds that a response asked to wait, unless the plugin has slept through them
+
+    @property
+    def is_rate_limited(self) -> bool:
+        return self.statuses[-1:] == [HTTPStatus.TOO_MANY_REQUESTS]
 
 
 class RecipientTracker:
@@ -48,6 +56,7 @@ class RecipientTracker:
         self.skipped: dict[str, Recipient] = {}  # the excluded ones who lack the message
         self.active = self.whole
         self.has_begun = False  # while Python exits, Apprise fails before it calls the plugin
+        self.has_used_http = False
         self._url = url
         self._step = step
         self._excluded = excluded
@@ -116,12 +125,21 @@ def track_recipients(plugin: Any) -> None:
     plugin.is_delivered = lambda key, per_message=False: _current.get().is_delivered(key, per_message)
     plugin.mark_delivered = lambda key, per_message=False: _current.get().mark_delivered(key, per_message)
     plugin.throttle = partial(_throttle_briefly, plugin.throttle)
+    if type(plugin).__name__ == "NotifyDiscord":
+        plugin.clock_skew = timedelta(0)  # it would add 10 s to every wait
 
 
 def _throttle_briefly(throttle: Callable[..., None], last_io: object = None, wait: float | None = None) -> None:
-    """Leave a long rate limit to the courier. Discord's plugin would sleep beyond our timeout, and then send a copy."""
+    """Sleep through a short rate limit, and leave a long one to the courier.
+
+    Discord's plugin would sleep beyond our timeout, and then send a copy.
+    """
+    tracker = _current.get(None)
+    if tracker and tracker.active.is_rate_limited:
+        wait = tracker.active.retry_after or wait  # Matrix's plugin ignores the header, and Discord's the body
+        tracker.active.retry_after = 0.0
     if wait and wait > RATE_LIMIT_PAUSE:
-        raise DeliveryFailed("HTTP 429", status=HTTPStatus.TOO_MANY_REQUESTS)
+        raise DeliveryFailed("HTTP 429", status=HTTPStatus.TOO_MANY_REQUESTS, retry_after=wait)
     throttle(last_io=last_io, wait=wait)
 
 
@@ -154,18 +172,31 @@ def _note_plugin_record(record: logging.LogRecord) -> bool:
     return False
 
 
-def _note_response(record: logging.LogRecord) -> bool:
-    """Note an HTTP status. A plugin may log the service's own code instead, as ntfy's 42901 for a 429."""
-    concerned = _list_concerned()
-    if not concerned:
-        return logging.getLogger("urllib3").isEnabledFor(record.levelno)
-    if response := _RESPONSE_LINE.search(logging.LogRecord.getMessage(record)):  # before any masking
-        for recipient in concerned:
-            recipient.statuses.append(int(response[1]))
-    return False
+@wraps(_send_request)
+def _send_and_note_response(
+    session: requests.Session, request: requests.PreparedRequest, **options: Any
+) -> requests.Response:
+    """Note the status of a plugin's request, and the wait that it asks for. Other requests pass untouched."""
+    tracker = _current.get(None)
+    if tracker is None:
+        return _send_request(session, request, **options)
+    tracker.has_used_http = True
+    response = _send_request(session, request, **options)
+    wait = 0.0 if response.ok else read_requested_wait(response, time.time(), is_streamed=bool(options.get("stream")))
+    for recipient in _list_concerned():
+        recipient.statuses.append(response.status_code)
+        recipient.retry_after = max(recipient.retry_after, wait)
+    return response
 
 
-logging.getLogger("apprise").propagate = False
-for _name, _filter in (("apprise", _note_plugin_record), ("urllib3.connectionpool", _note_response)):
-    logging.getLogger(_name).setLevel(logging.DEBUG)
-    logging.getLogger(_name).addFilter(_filter)
+def _is_outside_plugin(_record: logging.LogRecord) -> bool:
+    return _current.get(None) is None
+
+
+# Plugins call `requests.post` and drop the response, so there is no session on which to register a hook.
+requests.Session.send = _send_and_note_response  # type: ignore[method-assign, assignment]
+logging.getLogger("urllib3.connectionpool").addFilter(_is_outside_plugin)  # it logs paths, which may hold a token
+_plugin_log = logging.getLogger("apprise")
+_plugin_log.propagate = False
+_plugin_log.setLevel(logging.DEBUG)
+_plugin_log.addFilter(_note_plugin_record)

@@ -19,15 +19,14 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 from observatorio.watch.alerts.failures import (
-    FAILURES,
     DeliveryFailed,
     FailureKind,
     Miss,
     RecipientsFailed,
     classify_failure,
     classify_status,
-    read_retry_after,
 )
+from observatorio.watch.alerts.logins import RenewalPolicy, forget_unencrypted_rooms, keep_login_between_retries
 from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
 from observatorio.watch.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
 from observatorio.watch.alerts.wording import build_message, describe_alert
@@ -46,8 +45,8 @@ class Service:
         """Raises ConfigurationError, which names the URL by its `position` in the setting."""
         scheme, _separator, rest = url.partition("://")
         self._url = url
-        self._plugin_lifetime = plugin_lifetime
-        self._plugin_expiry = 0.0  # monotonic seconds
+        self._renewal = RenewalPolicy(plugin_lifetime, time.monotonic())
+        self._uses_http = False
         if not self._load_plugin():
             message = _(
                 "ALERT_URLS: Apprise no acepta la dirección {position} ({scheme}://…). Cada servicio tiene su "
@@ -85,15 +84,29 @@ class Service:
         checkpoint: Callable[[], None] | None = None,
     ) -> None:
         """Send what has no receipt, except to the `resting` recipients, and add the new receipts."""
-        if time.monotonic() >= self._plugin_expiry:
+        if self._renewal.is_due(time.monotonic()):
             self._replace_plugin()
         try:
             self._send_alert(alert, receipts, resting, timeout, checkpoint=checkpoint)
-        except FAILURES as exc:
-            is_rate_limited = read_retry_after(exc, time.time()) > 0  # the plugin remembers for how long
-            if not receipts and not is_rate_limited:
-                self._plugin_expiry = time.monotonic()
+        except RecipientsFailed as exc:
+            forget_unencrypted_rooms(self._plugin)
+            self._plan_renewal(exc)
             raise
+        self._renewal.record_success()
+
+    def _plan_renewal(self, failure: RecipientsFailed) -> None:
+        """Have the next attempt use a new plugin, if that may cure the failure."""
+        if not self._uses_http:  # MQTT or XMPP, for example, may be holding a dead connection
+            if not failure.is_partial:
+                self._renewal.expire()
+            return
+        statuses = [miss.status for miss in failure.misses if miss.status]
+        is_revoked = self._renewal.record_http_failure(statuses, time.monotonic(), is_partial=failure.is_partial)
+        if is_revoked:  # keep the alert's place in the queue, or its recovery could replace it
+            failure.misses = [
+                miss._replace(kind=FailureKind.TRANSIENT) if miss.status == HTTPStatus.UNAUTHORIZED else miss
+                for miss in failure.misses
+            ]
 
     def _load_plugin(self) -> bool:
         """Make a new plugin for the URL. Return whether Apprise accepts it."""
@@ -103,21 +116,19 @@ class Service:
         if plugin is None or not notifier.add(plugin):
             return False
         track_recipients(plugin)
+        keep_login_between_retries(plugin)
         if isinstance(plugin, NotifyEmail):
             _address_copies_separately(plugin)
         self._apprise = notifier
         self._plugin: Any = plugin
         self._pager = Pager(plugin, self._url) if type(plugin).__name__ in KEY_ATTRIBUTES else None
-        self._plugin_expiry = time.monotonic() + self._plugin_lifetime
         return True
 
     def _replace_plugin(self) -> None:
-        """Forget what the plugin has learnt, such as a session's token, a connection or the rooms that a bot is in.
-
-        Many plugins keep those for ever, and would go on using a token that the server has revoked.
-        """
+        """Forget what the plugin has learnt, such as a token, a connection or the rooms that a bot is in."""
         logs_out_when_deleted = hasattr(self._plugin, "__del__")
         self._load_plugin()
+        self._renewal.record_renewal(time.monotonic())
         if logs_out_when_deleted:
             gc.collect()  # or that request would hold up whichever thread next runs the collector
 
@@ -155,6 +166,7 @@ class Service:
             tracker = RecipientTracker(self._url, notify_type.value, receipts, {*resting, *failed}, checkpoint)
             with tracker.following():
                 status = self._notify(title, body, notify_type, timeout or TIMEOUT * max(1, len(self._plugin)))
+            self._uses_http |= tracker.has_used_http
             if status is apprise.AppriseResultStatus.SUCCESS:
                 break
             is_abandoned = status is apprise.AppriseResultStatus.TIMEOUT
@@ -212,8 +224,8 @@ class Service:
         kind = classify_status(status)
         is_slack_bot = type(self._plugin).__name__ == "NotifySlack" and self._plugin.mode == "bot"
         if is_slack_bot and status == HTTPStatus.OK:
-            return DeliveryFailed("HTTP 200, ok=false", kind=FailureKind.REFUSED)
-        return DeliveryFailed(f"HTTP {status}", kind=kind, status=status)
+            return DeliveryFailed("HTTP 200, ok=false", kind=FailureKind.REFUSED, status=status)
+        return DeliveryFailed(f"HTTP {status}", kind=kind, status=status, retry_after=recipient.retry_after)
 
     def _label(self, recipient: Recipient, tracker: RecipientTracker) -> str:
         """Name one of several recipients. One who may be a secret gets their position in the URL, as `#2`."""

@@ -223,8 +223,8 @@ def test_the_command_without_a_channel_names_the_settings():
         CliRunner().invoke(send_alert.command, catch_exceptions=False, standalone_mode=False)
 
 
-def test_a_service_that_limits_the_rate_is_left_alone_for_a_while(server):
+def test_a_rate_limit_that_names_no_wait_adds_none(server):
     server.status = 429
     with pytest.raises(FAILURES) as caught:
         only_channel(alert_urls=SERVICES["ntfy"].format(port=server.server_port))[1](DOWN)
-    assert read_retry_after(caught.value, 0) == 30
+    assert read_retry_after(caught.value, 0) == 0

@@ -186,7 +186,7 @@ def test_a_long_rate_limit_is_reported_instead_of_slept_through(broker_url, inbo
     sender.send(make_alert(1))
     sender.wait(60, step=30)
     assert inboxes.attempts == {"hook": 1}
-    assert [line.rpartition("failed=")[2] for line in sender.log] == ["HTTP 429"] * 3
+    assert [line.rpartition("failed=")[2] for line in sender.log] == ["HTTP 429"]
 
 
 def test_a_rate_limit_with_the_services_own_code_is_respected(broker_url, inboxes):
@@ -194,7 +194,6 @@ def test_a_rate_limit_with_the_services_own_code_is_respected(broker_url, inboxe
     sender = Sender(broker_url, alert_urls="ntfy://127.0.0.1/topic?mode=private")
     sender.send(make_alert(1), make_alert(2))
     inboxes.faults.clear()
-    sender.wait(29)
     assert inboxes.attempts["topic"] == 1
     sender.wait(1)
     assert inboxes.list_numbers("topic") == [1, 2]
