@@ -1,49 +1,40 @@
 """Deterministic models of the receptor's availability, which map a check's id and the time to an answer.
 
-A check's first draw depends only on its id and the seed, so a message that arrives twice gets the same answer. A task
-that asks about the check again, as a retry does, gets a new draw.
+Users edit this file, or keep the copy of an earlier release. `comun/aliases.txt` gives such a copy the names that it
+lacks, and the imports from `draws` keep the names that their edits use.
 """
 
-import hashlib
 import math
 import random
 from bisect import bisect_right
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from functools import lru_cache
 from statistics import NormalDist
 from typing import NamedTuple, overload
 
 from comun.config.receptor_model import Latency, Model
 from comun.messages import Status
+from receptor_de_callcenter.draws import Decide, count_draws, draw_number
+from receptor_de_callcenter.draws import draw_bits as _draw_bits
+from receptor_de_callcenter.draws import hash_id as _hash_id
+from receptor_de_callcenter.draws import scale_to_unit as _scale_to_unit
+
+__all__ = [
+    "AnswerModel",
+    "Behaviour",
+    "bernoulli",
+    "count_draws",
+    "draw_number",
+    "is_up",
+    "latency_quantile",
+    "simulate_response",
+]
 
 _DAY = 86_400.0  # seconds
 _NORMAL = NormalDist()
 
 
 AnswerModel = Callable[[str], Status]  # the answer for a check's id
-Decide = Callable[[str, float, int], object]  # a check's id, the availability and the seed → a bool or a Status
-DrawCounts = dict[tuple[str, bytes], int]  # a check's id and a purpose → the draws that one task has made
-# By id and not by thread, because a slow model draws in the thread of the probes.
-_draw_counts_by_check: dict[str, DrawCounts] = {}
-
-
-@contextmanager
-def count_draws(check_ids: Iterable[str]) -> Iterator[None]:
-    """Give these checks a new number at each draw within the block. Outside it, they always get their first."""
-    new_ids = set(check_ids).difference(_draw_counts_by_check)
-    counts: DrawCounts = {}
-    _draw_counts_by_check.update(dict.fromkeys(new_ids, counts))
-    try:
-        yield
-    finally:
-        for check_id in new_ids:
-            _draw_counts_by_check.pop(check_id, None)
-
-
-def draw_number(check_id: str, seed: int) -> float:
-    """Return a check's next random number, from 0 up to but not including 1. Each task starts again from the first."""
-    return _scale_to_unit(_draw_bits(seed, check_id))
 
 
 @overload
@@ -53,8 +44,8 @@ def bernoulli(availability: float, seed: int, check_id: str) -> Status: ...
 def bernoulli(availability: float, seed: int, check_id: str | None = None) -> Status | AnswerModel:
     """Return AVAILABLE with probability `availability` (0 to 1) for an id, or without one, that function of the id.
 
-    The same arguments always give the same answer. Simulated named targets and the examples answer with this. The call
-    center has its own draw in `tasks.py`, to edit.
+    The same arguments always give the same answer. An edit here changes each draw of the call center, the simulated
+    named targets and the examples. To change only the call center, edit `is_available` in `tasks.py`.
     """
     if check_id is None:
         return lambda later_id: bernoulli(availability, seed, later_id)
@@ -140,23 +131,3 @@ def _simulate_day(model: Model, day: int) -> tuple[list[float], bool]:
             return changes, is_up_at_midnight
         changes.append(second)
         up = not up
-
-
-def _draw_bits(seed: int, check_id: str, purpose: bytes = b"") -> int:
-    """Return a check's next 64 random bits for a purpose, such as its latency."""
-    counts = _draw_counts_by_check.get(check_id, {})
-    earlier_draws = counts.get((check_id, purpose), 0)
-    counts[check_id, purpose] = earlier_draws + 1
-    return _hash_id(seed, f"{check_id} {earlier_draws}" if earlier_draws else check_id, purpose)
-
-
-def _hash_id(seed: int, check_id: str, purpose: bytes = b"") -> int:
-    """Return a deterministic 64-bit hash of an id and a purpose, using BLAKE2b keyed with the seed."""
-    key = seed.to_bytes(8, "big")
-    digest = hashlib.blake2b(check_id.encode(), digest_size=8, key=key, person=purpose).digest()
-    return int.from_bytes(digest, "big")
-
-
-def _scale_to_unit(bits: int) -> float:
-    """Turn 64 bits into a number from 0 up to but not including 1. A float holds only the first 53."""
-    return (bits >> 11) / 2**53

@@ -15,9 +15,10 @@ from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from comun.store.receptor_choice import BEAT_FIELD
 from observatorio.watch import targets_file
-from receptor_de_callcenter.availability import AnswerModel, Decide, count_draws
+from receptor_de_callcenter.availability import AnswerModel, count_draws
 from receptor_de_callcenter.background import Background, with_answer
 from receptor_de_callcenter.components import Ask
+from receptor_de_callcenter.draws import Decide
 from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.receptor import Receptor
 

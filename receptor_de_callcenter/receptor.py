@@ -16,10 +16,11 @@ from observatorio.probes import build_probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.asking import Answer, answer_for
-from receptor_de_callcenter.availability import Decide, decide_by_bernoulli, simulate_response
+from receptor_de_callcenter.availability import bernoulli
 from receptor_de_callcenter.components import build_default_target
+from receptor_de_callcenter.draws import Decide, decide_by_number, obey_bernoulli
 from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
-from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulated_cause
+from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulate_attempt, simulated_cause
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +38,7 @@ class Receptor:
         """Raises ConfigurationError if the configured component cannot be set up."""
         self.settings = settings
         self.chosen = chosen
-        self.is_available: Decide = decide_by_bernoulli  # the dispatcher sets the draw of `tasks.py`
+        self.is_available: Decide = decide_by_number  # the dispatcher sets the draw of `tasks.py`
         self._answered = answered
         self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
         self._function = function
@@ -73,13 +74,14 @@ class Receptor:
         if isinstance(model, Component) or model.takes_time:
             return self._probe_all(model, since, ids)
         if model.kind == "bernoulli" and not model.malformed:
-            answers = [self.is_available(check_id, model.p, model.seed) for check_id in ids]
+            with obey_bernoulli(bernoulli, model.p):
+                answers = [self.is_available(check_id, model.p, model.seed) for check_id in ids]
             for answer in answers:
                 if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
                     raise WrongResult(self.is_available, answer, "bool | Status")
             return [None if answer else SIMULATED for answer in answers]
         now = time.time()
-        responses = [simulate_response(model, check_id, now, since, self.is_available) for check_id in ids]
+        responses = [simulate_attempt(model, check_id, now, since, self.is_available) for check_id in ids]
         return [simulated_cause(response.status) for response in responses]
 
     def queue(self) -> ProbeQueue | None:

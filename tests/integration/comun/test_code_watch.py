@@ -210,6 +210,16 @@ def test_an_edit_of_the_draw_decides_the_answers(bus, monkeypatch, options):
     assert [check.status for check in bus.sent] == [Status.AVAILABLE, Status.UNAVAILABLE]
 
 
+@pytest.mark.parametrize("options", ["", "&malformed=0.0001%", "&latency=1ms"])
+def test_an_edit_of_bernoulli_decides_the_answers(bus, monkeypatch, options):
+    for module in ("receptor", "simulated_probe"):
+        monkeypatch.setattr(f"receptor_de_callcenter.{module}.bernoulli", lambda _p, _seed, asked: asked == BATCH[0][0])
+    settings = Settings.load({"RECEPTOR_MODEL": f"bernoulli?p=0{options}"})
+    tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bool))
+    run_task(bus)
+    assert [check.status for check in bus.sent] == [Status.AVAILABLE, Status.UNAVAILABLE]
+
+
 def test_an_error_names_the_users_line_and_expires_once_the_task_works(bus):
     texts = ["true", "true", "{"]
 
