@@ -284,11 +284,16 @@ def serialise_search(
         "likely": found.likely,
         "scalability": law and {name: getattr(law, name) for name in names},
         "requirements": [item["text"] for item in done[0].summary["requirements"]] if done else [],
-        "probes": [
-            {**asdict(probe), "served": _compute_throughput(run), "folder": run.folder.name}
-            for probe, run in zip(found.probes, done, strict=True)
-        ],
+        "probes": [_serialise_probe(probe, run) for probe, run in zip(found.probes, done, strict=True)],
     }
+
+
+def _serialise_probe(probe: LoadProbe, run: FinishedRun) -> dict[str, Any]:
+    throughput = _compute_throughput(run)
+    figures = {**asdict(probe), "served": throughput or 0.0, "folder": run.folder.name}
+    if throughput is None:
+        figures["unmeasured"] = ["served"]
+    return figures
 
 
 def render_page(name: str, done: Sequence[FinishedRun], found: Capacity, law: Scalability | None, by: str) -> str:

@@ -272,7 +272,7 @@ def _slice_by_time(measures: Measures, start: int, end: int) -> Measures:
 
 def _measure_phase(run: Run, measures: Measures, selection: Flags) -> Phase:
     is_unjudged = is_wholly_unjudged(run, measures, selection)
-    by_time = None if is_unjudged else compute_share_by_time(measures.intended, measures.served, selection)
+    by_time = compute_share_by_time(measures.intended, measures.served, selection)
     available = measures.available[measures.answered & selection]
     has_receptor = "experiment" not in run.plan
     unavailable = float(np.mean(~available)) if has_receptor and len(available) else None

@@ -18,7 +18,7 @@ from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.masking import NOTHING, adds_too_many
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
-from experimento.judgement.unmeasured import get_measured_count
+from experimento.judgement.unmeasured import get_measured_count, publish_figures, withhold_figures
 from experimento.judgement.value_counts import has_new_main_value
 from experimento.judgement.wording import (
     HEADLINES,
@@ -621,29 +621,44 @@ def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[s
 
 
 def _serialise_result(result: FaultResult, recovery: int | None) -> dict[str, Any]:
-    """Return the figures, with None for those that were not measured."""
+    """Return the figures. `unmeasured` names those that a report shows as a dash, although they are numbers here."""
     summary = result.summary
-    return {
-        **{name: getattr(result, name) for name in ("injected", "undone", "accepted", "lost", "duplicated")},
-        "held": result.held or get_measured_count(summary.get("accounting"), "in_flight"),
+    accounting = summary.get("accounting")
+    measured = {
+        "lost": result.lost,
+        "duplicated": result.duplicated,
+        "held": result.held or get_measured_count(accounting, "in_flight"),
         "unknown": result.unknown,
         "outage": result.outage or None,
         "recovery": recovery,
+    }
+    placeholders = {"held": 0, "unknown": 0, "outage": 0, "recovery": result.recovery}
+    has_whole_evidence = accounting and not accounting["unknown"] and not accounting["partial"]
+    if has_whole_evidence:  # otherwise these two are null in every release
+        placeholders |= {"lost": 0, "duplicated": 0}
+    withheld = {name: value for name, value in placeholders.items() if measured[name] is None and value is not None}
+    figures = {
+        **{name: getattr(result, name) for name in ("injected", "undone", "accepted")},
+        **measured,
+        "withheld": withheld,
         "steady": result.steady,
         **{name: summary.get(name, []) for name in ("requirements", "gaps")},
         **{name: summary[name] for name in ("masked", "detection", "count_by") if name in summary},
         **{name: _serialise_phase(getattr(result, name)) for name in ("before", "during", "after", "whole")},
     }
+    return dict(publish_figures(figures))
 
 
 def _serialise_phase(phase: Phase) -> dict[str, Any]:
     service = phase.service
-    has_interval = service.bounded and not phase.is_unjudged
-    return {
-        "good": None if phase.is_unjudged else service.good,
+    figures = {
+        "good": service.good,
         "total": service.total,
-        "low": service.interval.low if has_interval else None,
-        "high": service.interval.high if has_interval else None,
+        "low": service.interval.low if service.bounded else None,
+        "high": service.interval.high if service.bounded else None,
         "by_time": phase.by_time,
         **({} if phase.unavailable is None else {"unavailable": phase.unavailable}),
     }
+    if phase.is_unjudged:
+        withhold_figures(figures, "good", "low", "high", "by_time")
+    return figures

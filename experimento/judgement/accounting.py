@@ -21,7 +21,7 @@ from experimento.judgement.models import (
     TrailSample,
 )
 from experimento.judgement.requirements import decide_count, make_result
-from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts
+from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts, withhold_figures
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import Sample, StoredFinding
@@ -212,7 +212,10 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
             skipped,
             n=count(skipped),
         )
-    return make_result(requirement, verdict, reason, observed=get_measured_count(accounting, name))
+    result = make_result(requirement, verdict, reason, observed=observed)
+    if get_measured_count(accounting, name) is None:
+        withhold_figures(result, "observed")
+    return result
 
 
 def _may_be_accepted(record: Record) -> bool:

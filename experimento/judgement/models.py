@@ -10,6 +10,8 @@ from typing_extensions import TypedDict
 from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict
 
+Withheld = dict[str, Any]  # the figures that are None because they were not measured; see `unmeasured.py`
+
 
 class RequirementResult(TypedDict):
     """The verdict on one requirement. A figure that does not apply is None."""
@@ -36,6 +38,7 @@ class RequirementResult(TypedDict):
     advice: NotRequired[str]  # what would decide an inconclusive result; `reason` ends with it
     needed: NotRequired[int]  # requests of a new run that would prove it, if this run's single outage does not recur
     counts: NotRequired[str]  # the part of `reason` that holds under any verdict; `judge_requirements` removes it
+    withheld: NotRequired[Withheld]
     # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
     refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
@@ -98,6 +101,7 @@ class Share(TypedDict):
     high: float
     effect: float  # design effect: requests per independent observation
     bounded: bool  # there are enough independent observations for an interval
+    withheld: NotRequired[Withheld]
 
 
 class ServiceShare(Share):
@@ -217,6 +221,7 @@ Latency = TypedDict(
         "p99": NotRequired[int | None],
         "p99.9": NotRequired[int | None],
         "max": NotRequired[int | None],
+        "withheld": NotRequired[Withheld],
     },
 )
 

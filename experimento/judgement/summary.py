@@ -58,7 +58,7 @@ from experimento.judgement.models import (
     Summary,
     Timeline,
 )
-from experimento.judgement.unmeasured import drop_unmeasured_figures
+from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.events import Event
@@ -223,7 +223,7 @@ def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_f
     masked = cast(MaskedShare, _serialise_share(share))
     masked["bounded"] = True
     if is_wholly_unjudged(run, measures, requests.counted):
-        masked.update({"ratio": None, "bounded": False, "low": 0.0, "high": 1.0})
+        withhold_share(masked)
     masked["stray"] = int(requests.stray.sum())
     masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
     if unavailable := compare_unavailable_answers(run, measures):

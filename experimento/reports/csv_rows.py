@@ -8,7 +8,7 @@ from typing import Any
 from comun.text import csv_cell
 from experimento.judgement import wording
 from experimento.judgement.models import Summary
-from experimento.judgement.unmeasured import get_measured_count
+from experimento.judgement.unmeasured import publish_figures
 from experimento.reports.detection import iter_csv_sections
 from experimento.reports.value_counts import iter_value_csv_sections
 from experimento.runs.run_folder import ENDS, FINDINGS
@@ -17,7 +17,12 @@ _NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always 
 
 
 def render_csv(summary: Summary) -> str:
-    """Return every figure as a row `section,subject,figure,value`; shares from 0 to 1, times in microseconds."""
+    """Return every figure as a row `section,subject,figure,value`; shares from 0 to 1, times in microseconds.
+
+    A figure that was not measured has a second row, such as `unmeasured,availability/service,late,True`.
+    """
+    unmeasured_downtime = _list_unmeasured_downtime(summary)
+    summary = publish_figures(summary)
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(("section", "subject", "figure", "value"))
@@ -33,6 +38,7 @@ def render_csv(summary: Summary) -> str:
             name: item[name]
             for name in ("verdict", "observed", "target", "limit", "low", "high", "more", "groups", "by_time")
         }
+        figures["unmeasured"] = item.get("unmeasured")
         if item["effect"] and item["low"] is None:
             figures["interval"] = _NO_INTERVAL
         writer.writerows(_to_csv_rows("requirement", item["text"], figures))
@@ -52,10 +58,13 @@ def render_csv(summary: Summary) -> str:
         _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
     )
     if accounting := summary["accounting"]:
-        for title, names in (("checks", ("accepted", *ENDS)), ("findings", FINDINGS)):
-            counts = {name: get_measured_count(accounting, name) for name in names}
-            writer.writerows(_to_csv_rows(title, "", counts))
-    writer.writerows(_to_csv_rows("downtime", "", _select_downtime_figures(summary)))
+        unmeasured = {"unmeasured": accounting.get("unmeasured")}
+        ends = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
+        findings = {name: accounting[name]["count"] for name in FINDINGS}
+        writer.writerows(_to_csv_rows("checks", "", ends | unmeasured))
+        writer.writerows(_to_csv_rows("findings", "", findings | unmeasured))
+    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {}), "proven": None}
+    writer.writerows(_to_csv_rows("downtime", "", {**downtime, "unmeasured": unmeasured_downtime}))
     for outage in summary["events"]["stretches"]:
         writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
     for event in summary["events"]["list"]:
@@ -67,16 +76,21 @@ def render_csv(summary: Summary) -> str:
     return out.getvalue()
 
 
-def _select_downtime_figures(summary: Summary) -> dict[str, Any]:
-    """Return the totals of the outages, without those that the run could not measure."""
+def _list_unmeasured_downtime(summary: Summary) -> list[str]:
     downtime = summary["downtime"]
     if summary["service"]["ratio"] is None:
-        return {"observed": downtime["observed"], "unjudged": downtime.get("unjudged")}
-    figures: dict[str, Any] = {**downtime, **(downtime["proven"] or {}), "proven": None}
+        return ["down", "outages", "longest", *(downtime["proven"] or {})]
     if downtime["outages"] and not downtime["longest"]:  # the only outage began with the last request
-        figures |= {"down": None, "longest": None}
-    return figures
+        return ["down", "longest"]
+    return []
 
 
 def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
-    return ((section, csv_cell(subject), name, value) for name, value in figures.items() if value is not None)
+    """Yield a row for each figure that has a value, and another for each one that the key `unmeasured` lists."""
+    unmeasured = figures.get("unmeasured") or ()
+    for name, value in figures.items():
+        if value is None or name == "unmeasured":
+            continue
+        yield section, csv_cell(subject), name, value
+        if name in unmeasured:
+            yield "unmeasured", csv_cell(f"{section}/{subject}" if subject else section), name, True

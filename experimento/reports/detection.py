@@ -288,11 +288,11 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
                     f"{side}_{rank}",
                     {key: "inf" if time is None else time for key, time in figures.items()},
                 )
-        if detection["misses"]["ratio"] is not None:
-            yield "detection", "misses", detection["misses"]
+        misses = detection["misses"]
+        yield "detection", "misses", {**misses, "unmeasured": list(misses) if misses["ratio"] is None else []}
         alarms = detection["false_alarms"]
-        alarm_count = None if alarms["per_hour"] is None else alarms["count"]
-        yield "detection", "false_alarms", {**alarms, "count": alarm_count, "at": None}
+        unmeasured = ["count"] if alarms["per_hour"] is None else []
+        yield "detection", "false_alarms", {**alarms, "at": None, "unmeasured": unmeasured}
         for number, repetition in enumerate(detection["repetitions"], 1):
             yield "repetition", str(number), {**repetition, "cause": None}
     if incidents := summary.get("incidents"):

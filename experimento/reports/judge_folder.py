@@ -59,7 +59,7 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
     summary = summarize(run, requirements or read_requirements(run))
     page = report.render(summary, "html")
     try:
-        records.write_document(folder / report.SUMMARY, summary)
+        files.replace(folder / report.SUMMARY, report.render_json(summary))
         files.replace(folder / "report.html", page)
     except OSError as exc:
         message = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))

@@ -120,7 +120,7 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
     started = _as_number(run.get("started"))
     plan = _as_mapping(run.get("plan"))
     good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
-    ratio, low, high = (_as_number(service.get(name), 1) for name in ("ratio", "low", "high"))
+    ratio, low, high = (_as_number(_get_measured(service, name), 1) for name in ("ratio", "low", "high"))
     threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)
     run_row: responses.Run = {
         "name": clean(folder.name, 128),
@@ -173,11 +173,19 @@ def _list_requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequ
             "text": text,
             "kind": item["kind"] if item.get("kind") in REQUIREMENT_KINDS else None,
             "verdict": _as_verdict(item.get("verdict")),
-            "observed": _as_number(item.get("observed")),
+            "observed": _as_number(_get_measured(item, "observed")),
         }
         for item in _as_mappings(document.get("requirements"))
         if (text := _as_text(item.get("text")))
     ]
+
+
+def _get_measured(figures: Mapping[str, Any], name: str) -> Any:
+    """Return a stored figure; None if its number is no measurement."""
+    unmeasured = figures.get("unmeasured")
+    if isinstance(unmeasured, list) and name in unmeasured:
+        return None
+    return figures.get(name)
 
 
 def _read(path: Path) -> bytes | None:

@@ -69,3 +69,9 @@ def list_documented_shapes(release, command_part):
 def to_shape(line):
     """Return a line without its figures, their units and a table's padding."""
     return re.sub(r"(?<=\S)\s+|━+", " ", re.sub(r"∞|\d[\d,]*(\s(µs|ms|s|min)\b)?", "#", line))
+
+
+def list_schemas(name):
+    """Return the distinct versions of a published schema: each release's, and today's."""
+    folders = [*(FIXTURES / release for release in RELEASES), FIXTURES.parents[1] / "docs"]
+    return drop_identical(folder / "schemas" / name for folder in folders)

@@ -36,7 +36,7 @@ def judged(run: Run, *texts: str) -> dict[str, Any]:
     """Return a run's summary after a JSON round trip. Check that it matches the schema and renders in every format."""
     summary = summarize(run, [parse_requirement(text) for text in texts or DEFAULT])
     document: dict[str, Any] = json.loads(json.dumps(summary, allow_nan=False))
-    SCHEMA.validate(document)
+    SCHEMA.validate(json.loads(formats.render(summary, "json")))
     for form in formats.FORMATS:
         assert formats.render(document, form)
     return document
