@@ -3,6 +3,7 @@
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -14,6 +15,7 @@ from comun.config.settings import Settings
 from comun.consumers import describe_problems
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import REDIRECTS, Response, parse_url
+from comun.http.conditions import parse_json
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.installation import accounting_install_command, shell_join
@@ -29,6 +31,7 @@ from experimento.causes.catalogue import DIAGNOSES
 from experimento.causes.endings import describe_ending, describe_waits, format_outcome
 from experimento.cli.init_output import make_reporter
 from experimento.cli.vary_offer import list_offered_fields, offer_to_vary
+from experimento.discovery.call import iter_json_leaves
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields, warn_of_fixed_addresses
@@ -44,8 +47,9 @@ from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
 from experimento.proof.observe.siblings import Siblings
 from experimento.reports import account as render
+from experimento.reports.value_counts import NO_VALUE_TITLES
 from experimento.runs import trails
-from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.records import NoValue, Record, RequestOutcome
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running, windows
 from experimento.supervision.external_workers import read_consumers, read_errors, read_services
@@ -154,10 +158,26 @@ def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[Che
             yield from _follow_in_application(system, settings, record, wait, published)
     if record.partly_read:
         yield None, _("Aviso: {warning}", warning=explain_partly_read(1))
+    if record.no_value:
+        yield None, _explain_uncounted_response(system.tables.request.count_by, record.no_value, body)
     if system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
     yield from _check_fault_tables(system, settings)
+
+
+def _explain_uncounted_response(pointer: str, why: NoValue, body: bytes) -> str:
+    """Say that `count_by` finds no value in a response, and suggest the most similar pointer that does."""
+    warning = _(
+        "[request] count_by: {pointer} no señala ningún valor de esta respuesta ({why}).",
+        pointer=pointer,
+        why=_(NO_VALUE_TITLES[why]),
+    )
+    pointers = [leaf for leaf, _text in iter_json_leaves(parse_json(body, None))]
+    similar = get_close_matches(pointer, pointers, n=1, cutoff=0.5)
+    if not similar:
+        return warning
+    return f"{warning} " + _("Pruebe con {pointer}", pointer=similar[0])
 
 
 def _check_registered(system: System) -> CheckResult:

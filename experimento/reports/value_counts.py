@@ -12,7 +12,7 @@ from experimento.reports.page import draw
 from experimento.reports.plots import choose_ticks, scale_to_axis
 from experimento.runs.records import NoValue
 
-_NO_VALUE_TITLES = {
+NO_VALUE_TITLES = {
     NoValue.OTHER: N_("otros valores"),
     NoValue.NOT_SCALAR: N_("un objeto o una lista"),
     NoValue.ABSENT: N_("sin ese campo"),
@@ -69,7 +69,7 @@ def _name_row(row: ValueRow) -> Text:
     """Return a value, or in brackets the reason for none. Quotes mark a value that could be misread, such as ""."""
     value = row["value"]
     if value is None:
-        return f"({_(_NO_VALUE_TITLES[NoValue(row['no_value'] or '')])})"
+        return f"({_(NO_VALUE_TITLES[NoValue(row['no_value'] or '')])})"
     needs_quotes = not value or value != value.strip() or value.startswith("(") or value == _("Total")
     return Untrusted(f'"{value}"' if needs_quotes else value)
 

@@ -95,8 +95,13 @@ def _check_http_or_tcp(text: str) -> str:
 
 def _check_pointer(value: str) -> str:
     if value and not value.startswith("/"):
-        raise ValueError(_("un puntero empieza por «/», como /{value}", value=value))
+        raise ValueError(_("un puntero empieza por «/», como /{value}", value=_convert_dotted_path(value)))
     return value
+
+
+def _convert_dotted_path(path: str) -> str:
+    """Return the steps of a path with slashes: `data/0/replica` for `data[0].replica` or `$.data.0.replica`."""
+    return "/".join(re.findall(r"""[^./\[\]'"]+""", path.lstrip("$#")))
 
 
 def _check_redis_url(text: str) -> str:

@@ -1,5 +1,6 @@
 """Read the value that `[request] count_by` points to in each response, in a form that is safe to store and show."""
 
+import hashlib
 import json
 
 from celery_accounting.secret_patterns import is_secret_field
@@ -24,17 +25,33 @@ class ValueReader:
     def __init__(self, pointer: str) -> None:
         self._pointer = pointer
         self._is_credential = names_credential(pointer)
-        self._stored = set[str]()
+        self._label_by_digest: dict[bytes, str] = {}  # the digests stay in memory: a short secret could be guessed
 
     def add_value(self, record: Record, answer: Answer) -> Record:
         """Return the record with the response's value, or with the reason why it has none."""
         value = self._read_value(answer)
         if isinstance(value, NoValue):
             return record._replace(no_value=value)
-        if value not in self._stored and len(self._stored) >= MOST_STORED:
-            return record._replace(no_value=NoValue.OTHER)
-        self._stored.add(value)
-        return record._replace(value=value)
+        digest = hashlib.sha256(value.encode(errors="surrogatepass")).digest()
+        if digest not in self._label_by_digest:
+            if len(self._label_by_digest) >= MOST_STORED:
+                return record._replace(no_value=NoValue.OTHER)
+            self._label_by_digest[digest] = self._make_label(value)
+        return record._replace(value=self._label_by_digest[digest])
+
+    def _make_label(self, value: str) -> str:
+        """Return the masked, shortened text of a new value. A number tells it from an equal text: `***`, `#2 ***`.
+
+        The number comes first, because each report masks the text again, and that could hide its end.
+        """
+        text = clean(value, LONGEST_VALUE)
+        taken = set(self._label_by_digest.values())
+        label = text
+        number = 1
+        while label in taken:
+            number += 1
+            label = f"#{number} {text}"
+        return label
 
     def _read_value(self, answer: Answer) -> str | NoValue:
         """Return a string as it is, and another scalar as JSON spells it. So `1` and `"1"` are one value."""
@@ -48,4 +65,4 @@ class ValueReader:
             return NoValue.NOT_SCALAR
         if self._is_credential:
             return MASK
-        return clean(value if isinstance(value, str) else json.dumps(value), LONGEST_VALUE)
+        return value if isinstance(value, str) else json.dumps(value)

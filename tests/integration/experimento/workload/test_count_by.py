@@ -13,9 +13,12 @@ from tests.support import forks
 
 SECRET = "k9-Zq81-canary"  # noqa: S105 - made up
 REPLIES = {  # by the row that must count it; None closes the connection
-    "a": (200, '{"by": "a"}'),
+    "a": (200, '{"by": "a", "data": {"replica": 1}}'),
     "b": (503, '{"by": "b"}'),
     "with ***": (200, json.dumps({"by": f"with {SECRET}"})),
+    "#2 with ***": (200, '{"by": "with ***"}'),
+    "r" * 60 + "… (+1)": (200, json.dumps({"by": "r" * 60 + "1"})),
+    "#2 " + "r" * 60 + "… (+1)": (200, json.dumps({"by": "r" * 60 + "2"})),
     "absent": (200, "{}"),
     "not_json": (502, "<h1>Bad gateway</h1>"),
     "no_response": None,
@@ -57,6 +60,22 @@ def test_the_counts_are_the_servers_own_and_no_file_has_the_secret(server, tmp_p
     output = run_command("load", "--experiment", file, "--out", runs, "--threads", 1, "--requests", 20, "--pause", 0)
     counts = json.loads((runs / "latest" / "summary.json").read_text())["count_by"]
     assert {row["value"] or row["no_value"]: row["whole"]["count"] for row in counts["rows"]} == sent
-    assert "b 4 (4 sin servir)" in " ".join(output.split())
+    assert "b 3 (3 sin servir)" in " ".join(output.split())
     assert json.loads(run_command("report", runs / "latest", "--format", "json"))["count_by"] == counts
     assert not [path for path in (runs / "latest").iterdir() if SECRET in path.read_text()]
+
+
+@pytest.mark.parametrize(
+    ("pointer", "advice"),
+    [
+        ("data.replica", "como /data/replica"),
+        ("$.data[0].replica", "como /data/0/replica"),
+        ("/data.replica", "(sin ese campo). Pruebe con /data/replica"),
+        ("/data", "(un objeto o una lista). Pruebe con /data/replica"),
+    ],
+)
+def test_check_corrects_a_pointer_that_matches_nothing(server, tmp_path, pointer, advice):
+    file = tmp_path / "experiment.toml"
+    file.write_text(f'name = "shop"\n[put]\nurl = "{server[0]}"\nmethod = "POST"\n[request]\ncount_by = "{pointer}"\n')
+    done = forks.run([sys.executable, "-m", "experimento", "check", str(file)])
+    assert advice in " ".join((done.stdout + done.stderr).split())
