@@ -36,9 +36,10 @@ from experimento.judgement.wording import (
     describe_served_counts,
     explain_added_answers,
     explain_plain_failure,
+    explain_renewals,
     explain_wide_miss,
 )
-from experimento.runs.latency import GET
+from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -76,12 +77,15 @@ def judge_requirements(
         judge_detection(requirement, run.observations, tested) if requirement.of_monitor else next(judged)
         for requirement in requirements
     ]
+    renewals = explain_renewals(run.plan)
     for item in items:
         item["groups_time"] = item["groups"] and item.get("groups_time")
         if item["verdict"] != Verdict.NOT_MET:
             item.pop("plain", None)
             item.pop("wide", None)
         item.pop("counts", None)
+        if renewals and item["subject"] in (GET, END_TO_END):
+            item["reason"] += f"; {renewals}"
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))

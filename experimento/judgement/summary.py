@@ -60,7 +60,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
 from experimento.judgement.value_counts import count_values
-from experimento.judgement.wording import explain_partly_read, explain_status_only
+from experimento.judgement.wording import explain_partly_read, explain_renewals, explain_status_only
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
@@ -189,6 +189,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         },
         "trails": sample_trails(run),
     }
+    if renewals := explain_renewals(run.plan):
+        summary["latency_note"] = renewals
     if problems := run.plan.get("problems"):
         summary["problems"] = [clean(problem, MAX_MESSAGE_LENGTH) for problem in problems]
     is_default = not run.plan.get("requirements") and [requirement.text for requirement in requirements] == [DEFAULT[0]]
@@ -202,12 +204,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         summary["detection"] = describe_detection(run.observations, requirements)
     if value_counts := count_values(run):
         summary["count_by"] = value_counts
-    if incidents := find_incidents(run, measures):
-        summary["incidents"] = incidents
-        was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
-        if was_down and (reported := summary["reported"]) and not reported["fits"]:
-            reported["fits"] = None  # the outage explains the difference from the setting
-            reported.pop("edited_files", None)
+    _add_incidents(summary, run, measures)
     if cause := explain_failure(run, measures, requirements, summary):
         summary["cause"] = cause
     drop_unmeasured_figures(summary, run, measures)
@@ -215,6 +212,15 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 
 
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
+
+
+def _add_incidents(summary: Summary, run: Run, measures: Measures) -> None:
+    if incidents := find_incidents(run, measures):
+        summary["incidents"] = incidents
+        was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
+        if was_down and (reported := summary["reported"]) and not reported["fits"]:
+            reported["fits"] = None  # the outage explains the difference from the setting
+            reported.pop("edited_files", None)
 
 
 def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_fault: str) -> MaskedShare:

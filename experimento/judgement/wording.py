@@ -20,6 +20,7 @@ from experimento.judgement.models import (
 )
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
@@ -118,6 +119,21 @@ def qualify_if_partly_read(verdict: str, *summaries: Summary) -> str:
     if not count_partly_read(*summaries):
         return verdict
     return _("{verdict} (respuestas leídas en parte)", verdict=verdict)
+
+
+def explain_renewals(plan: RunPlan) -> str:
+    """Say that some latencies include a new login; "" if the session never expired."""
+    generator = plan.get("generator") or {}
+    renewed = generator.get("renewed")
+    if not renewed:
+        return ""
+    return ngettext(
+        "la latencia de {n} petición incluye renovar la sesión de [[setup]], que tardó {time}",
+        "la latencia de {n} peticiones incluye renovar la sesión de [[setup]], que tardó hasta {time}",
+        renewed,
+        n=count(renewed),
+        time=format_latency(generator.get("longest_renewal", 0)),
+    )
 
 
 def explain_partly_read(number: int) -> str:

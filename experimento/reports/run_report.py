@@ -259,9 +259,11 @@ def _build_latencies(summary: Summary) -> OnPage:
         minor = [index for index, rank in enumerate(ranks, 1) if rank not in ("p50", "p99", "max")]
         return Table((_("Latencia"), *ranks, missing_title), rows, "<>", (36, *[11] * len(ranks), 16), minor=minor)
 
+    note = summary.get("latency_note")
+    notes = [Paragraph([wording.format_sentences(note)], Emphasis.NOTE)] if note else []
     return OnPage(
-        [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES))])],
-        [tabulate(_RANKS, "  ")],
+        [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES)), *notes])],
+        [tabulate(_RANKS, "  "), *notes],
     )
 
 

@@ -49,6 +49,8 @@ class GeneratorHealth(TypedDict, total=False):
     """The load generator's measurements of itself."""
 
     stepped: bool  # the wall clock was stepped during the run
+    renewed: Integer  # requests whose latency includes a renewal of the session
+    longest_renewal: Integer  # microseconds
 
 
 class RunPlan(TypedDict, total=False):

@@ -136,6 +136,7 @@ class LoadClient:
         self._count = count
         self._transports: list[RequestTransport] = []
         self.latest = Answer(None)
+        self.renewal_delays: list[float] = []  # seconds, for each request that waited for a new session
         self.proxy = self._make_transport.proxy if isinstance(self._make_transport, HttpTransportFactory) else ""
 
     async def __aenter__(self) -> Self:
@@ -201,6 +202,8 @@ class LoadClient:
         finally:
             self._idle_transports.put_nowait(transport)
         done = now()
+        if delay:
+            self.renewal_delays.append(delay)
         lag = sent - intended + round((self._stalls.total() - stalled + delay) * 1e6)
         if self._publications and not is_signed_out and not self._is_refused(answer):
             generated_id = await self._publications.claim(position)

@@ -200,6 +200,8 @@ class GeneratorStats:
     unjudged: int = 0  # requests ended by a client-side limit
     unjudged_reason: str = ""  # the most frequent such limit
     proxy: str = ""  # the proxy that the requests went through
+    renewed: int = 0  # requests whose latency includes a renewal of the session
+    longest_renewal: int = 0  # microseconds
 
     @property
     def limited(self) -> bool:
@@ -279,7 +281,9 @@ class LoadGenerator:
         seconds = time.monotonic() - started
         cpu = (time.process_time() - cpu_before) / seconds
         health = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
-        return replace(health, proxy=self._client.proxy)
+        delays = self._client.renewal_delays
+        longest_renewal = round(max(delays, default=0) * 1e6)
+        return replace(health, proxy=self._client.proxy, renewed=len(delays), longest_renewal=longest_renewal)
 
     def _drain(self, thread: threading.Thread, tally: "DelayCounter", collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""

@@ -11,7 +11,9 @@ from rich.console import Console
 from celery_accounting.event import compose
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
+from experimento.reports.formats import render
 from experimento.runs.records import RequestOutcome
+from experimento.stats.requirements import parse_requirement
 from experimento.system.reading import parse_system
 from experimento.workload import client
 from experimento.workload.client import send_one_request
@@ -99,6 +101,16 @@ def test_an_expired_session_is_renewed_once_for_all_users(portal, system, text):
     assert [record.outcome for record in records] == [RequestOutcome.ACCEPTED] * 20
     assert sorted(record.id for record in records) == sorted(portal.jobs)
     assert portal.logins == 2
+
+
+def test_a_report_says_how_many_latencies_include_a_renewal(portal, system, tmp_path):
+    portal.uses = 4
+    spec = RunSpec(system(API_LOGIN), ClosedModel(1, 10, 0), 60, requirements=(parse_requirement("get_p50<9s"),))
+    summary = PreparedRun(spec, Settings(), Console(quiet=True)).carry_out(tmp_path).summary
+    note = f"latencia de {portal.logins - 1} peticiones incluye renovar la sesión"
+    assert note in summary["requirements"][0]["reason"]
+    for form in ("text", "markdown", "html"):
+        assert render(summary, form).count(note) >= 2  # under the table, and in the requirement
 
 
 def test_an_expected_redirect_to_the_login_page_is_not_repeated(portal, system):
