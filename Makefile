@@ -1,5 +1,5 @@
 # `make help` describes the targets. They use venv/, which is created on demand.
-PYTHON ?= python3
+PYTHON ?=# the Python for venv/; by default python3, or another on PATH if that one cannot serve
 PORT ?=
 ARGS ?=# more options for `up`, such as --reload
 JOBS ?= 6# parallel test workers; more than the cores, because many tests wait on subprocesses
@@ -20,7 +20,7 @@ PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(SELECTION) -rfEs $(TESTS)
 SPLIT = $(if $(filter-out 0,$(ALL))$(findstring .py,$(TESTS)),,--dist each --split-files)
 QUICK = (smoke or not extended)
 COMPILE = $(BIN)/uv pip compile --quiet --universal --custom-compile-command 'make lock' $(UPGRADE)
-LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line
+LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line --emit-build-options
 
 # Message language, chosen as in comun/i18n/language.py. Usage: $(call say,en español,in English); $(,) is a comma.
 , := ,
@@ -29,7 +29,7 @@ SPOKEN := $(firstword $(filter es en,$(foreach each,$(ASKED),$(firstword $(subst
 say = $(if $(filter en,$(SPOKEN)),$(2),$(1))
 
 .DEFAULT_GOAL := help
-.PHONY: help docs tables run test tests test-extended test-windows test-unit coverage mutants lint bench assets tour catalogues faults evidence lock sbom clean
+.PHONY: help docs tables run test tests test-extended test-windows test-unit coverage mutants lint bench assets tour catalogues faults evidence lock sbom clean FORCE
 
 help: ## Muestra esta lista | Shows this list
 	@grep -E '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/^([a-z-]+):.*## /\1|/' | while IFS='|' read -r name es en; do \
@@ -100,8 +100,9 @@ evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicacio
 	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_rebuilt_bugs.py
 	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' tests/acceptance/*.py)
 
+# Where orjson has no wheel, a plain `pip install -r` says so, instead of looking for a Rust compiler.
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
-	$(LOCK) -o requirements.txt pyproject.toml
+	$(LOCK) --only-binary orjson -o requirements.txt pyproject.toml
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
 		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \
@@ -115,31 +116,21 @@ clean: ## Borra venv/, dist/ y las cachés; conserva los datos (var/, runs/, log
 	rm -rf venv dist .mypy_cache .pytest_cache .ruff_cache .hypothesis .coverage*
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# Installs a lock file with uv, or with pip if that fails. Neither compiles bytecode: most of scipy is never imported.
-announce = echo "$(call say,Instalando $(1) en venv/ con,Installing $(1) into venv/ with) $(2)…"
+# experimento/bootstrap.py chooses the Python, creates venv/ and installs. Any Python since 3.8 can start it.
+# PYTHON in the environment may be meant for other tools, so only the argument is compared with an existing venv/.
+PYTHON_ARGUMENT = $(if $(findstring command,$(origin PYTHON)),$(PYTHON))
 define install
-@$(if $(UV),$(call announce,$(1),uv); $(BIN)/python tools/install_with_uv.py $(1) "$(UV)" ||) { \
-	$(if $(UV),printf "$(call say,No se pudo con uv.,uv did not work.) ";) $(call announce,$(1),pip); \
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile --no-user --require-hashes -r $(1); }
+@try() { "$$@" -c 'import sys; sys.exit(sys.version_info < (3, 8))' >/dev/null 2>&1 && exec "$$@" -m experimento.bootstrap \
+	$(1) --uv="$(UV)" $(if $(PYTHON_ARGUMENT),--refuse-other-venv) --python $(PYTHON); }; \
+	try $(or $(PYTHON),python3); try $(BIN)/python; \
+	IFS=:; for folder in $$PATH; do for program in "$$folder"/python3 "$$folder"/python3.?? "$$folder"/python; do try "$$program"; done; done; \
+	echo "$(call say,Hace falta Python 3.11 a 3.15$(,) y no hay ninguno en PATH.,Python 3.11 to 3.15 is needed$(,) and there is none on PATH.)" >&2; exit 1
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.
-venv/.requirements: requirements.txt | venv/bin/python
+venv/.requirements: requirements.txt $(if $(PYTHON_ARGUMENT),FORCE) $(if $(realpath $(BIN)/python),,FORCE)
 	$(call install,$<)
-	@$(BIN)/python -m experimento.environment
-	@touch $@
 
 venv/.requirements-dev: requirements-dev.txt venv/.requirements
 	$(call install,$<)
 	@touch $@
-
-venv/bin/python:
-	@$(PYTHON) -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null || { \
-		found=$$($(PYTHON) -c 'import platform; print("$(call say,es la,is)", platform.python_version())' 2>/dev/null); \
-		echo "$(call say,Hace falta Python 3.11 a 3.14$(,) y,Python 3.11 to 3.14 is needed$(,) and)" \
-			"$(PYTHON) $${found:-$(call say,no está,is not there)}. $(call say,Con otro,With another one):" \
-			"make PYTHON=python3.13 …" >&2; exit 1; }
-	@echo "$(call say,Creando,Creating) venv/…"
-	@$(PYTHON) -m venv --clear venv || { rm -rf venv; \
-		echo "$(call say,No se pudo crear venv/. En Debian y Ubuntu falta el paquete:,venv/ cannot be created. On Debian and Ubuntu a package is missing:)" \
-			"apt install python3-venv" >&2; exit 1; }

@@ -11,6 +11,7 @@ import subprocess
 import sys
 import sysconfig
 import unicodedata
+from contextlib import redirect_stdout
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -20,18 +21,16 @@ from comun.dependencies import UNAVAILABLE
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT
+from experimento.bootstrap import PYTHON, VENV, InstallationError, is_venv_unfinished, prepare_venv
+from experimento.pythons import OLDEST, explain_unsupported, inspect_python
 
-VENV = ROOT / "venv"
-PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
-# As `requires-python` in pyproject.toml.
-OLDEST = (3, 11)
-NEWEST = (3, 14)
 NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
 _ASCII_SIGNS = str.maketrans(
-    {"✓": "+", "✕": "x", "≈": "~", "≥": ">=", "≤": "<=", "≠": "!=", "∞": "inf", "→": "->", "×": "x", "·": "-"}
-    | dict.fromkeys("—–─", "-")
-    | dict.fromkeys("«»“”", '"')
-    | {"│": "|"}
+    {
+        **{"✓": "+", "✕": "x", "≈": "~", "≥": ">=", "≤": "<=", "≠": "!=", "∞": "inf", "→": "->", "×": "x", "│": "|"},
+        **dict.fromkeys("·—–─", "-"),
+        **dict.fromkeys("«»“”", '"'),
+    }
 )
 
 
@@ -47,14 +46,14 @@ def enter(make: bool = False) -> None:
     _open_streams()
     language.start(sys.argv)
     if IS_INSTALLED or Path(sys.prefix) == VENV or _is_usable():
-        if sys.version_info < OLDEST:
-            _refuse_python()
+        if sys.version_info < OLDEST or dependencies.find_stale_packages():
+            _refuse_unsupported_python()  # there, the advice to reinstall would not work
         dependencies.require()
         return
-    if not PYTHON.exists():
-        if not make:
-            _abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
+    if make and is_venv_unfinished():
         _create_venv()
+    if not PYTHON.exists():
+        _abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
     spec = sys.modules["__main__"].__spec__  # set when run as `python -m package`
     command = [str(PYTHON), *(["-m", spec.parent] if spec else sys.argv[:1]), *sys.argv[1:]]
     if os.name == "nt":  # on Windows, exec returns to the shell before the program has finished
@@ -78,7 +77,7 @@ def _open_streams() -> None:
             getattr(sys, name).reconfigure(errors="likest")
 
 
-def _closest_ascii(exc: Any) -> tuple[str, int]:
+def _closest_ascii(exc: Any) -> "tuple[str, int]":
     """Codec error handler: substitute the closest ASCII characters (a space for a narrow space) or question marks."""
     decomposed = unicodedata.normalize("NFKD", exc.object[exc.start : exc.end].translate(_ASCII_SIGNS))
     return decomposed.encode("ascii", "replace").decode(), exc.end
@@ -91,40 +90,19 @@ def _is_usable() -> bool:
     return not (PYTHON.exists() and dependencies.find_stale_packages())
 
 
-def _refuse_python() -> None:
-    _abort(_("Hace falta Python 3.11 a 3.14, y este es {version}.", version="{}.{}".format(*sys.version_info[:2])))
+def _refuse_unsupported_python() -> None:
+    python = inspect_python(sys.executable)
+    obstacle = explain_unsupported(python) if python else None
+    if obstacle:
+        _abort(obstacle)
 
 
 def _create_venv() -> None:
-    if not OLDEST <= sys.version_info[:2] <= NEWEST:
-        _refuse_python()
-    print(_("Se crea venv/ y se instalan los paquetes; puede tardar un par de minutos…"), file=sys.stderr)
-    is_complete = False
-    earlier_handler = signal.getsignal(signal.SIGINT)
-    if earlier_handler is signal.SIG_DFL:  # Ctrl-C would end the process without the clean-up below
-        signal.signal(signal.SIGINT, lambda number, _frame: sys.exit(128 + number))
     try:
-        is_complete = _run(sys.executable, "-m", "venv", "--clear", "venv") and _install()
-    finally:
-        if not is_complete:
-            shutil.rmtree(VENV, ignore_errors=True)  # a partial venv would be mistaken for a complete one
-        signal.signal(signal.SIGINT, earlier_handler)
-    if not is_complete:
-        _abort(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
-    _run(str(PYTHON), "-m", __name__)
-    (VENV / ".requirements").touch()  # so that make does not install again
-
-
-def _install() -> bool:
-    """Install the locked requirements like the Makefile: with uv, or with pip if that fails."""
-    if _run(str(PYTHON), "tools/install_with_uv.py", "requirements.txt"):
-        return True
-    lock = ("--quiet", "--no-user", "--require-hashes", "-r", "requirements.txt")
-    return _run(str(PYTHON), "-m", "pip", "install", "--disable-pip-version-check", "--no-compile", *lock)
-
-
-def _run(*command: str) -> bool:
-    return subprocess.run(command, cwd=ROOT, check=False).returncode == 0
+        with redirect_stdout(sys.stderr):  # the command's own output may be JSON
+            prepare_venv()
+    except InstallationError as exc:
+        _abort(str(exc))
 
 
 def _abort(text: str) -> None:

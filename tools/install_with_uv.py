@@ -1,4 +1,4 @@
-"""`venv/bin/python tools/install_with_uv.py LOCK_FILE [UV]`: install a lock file into this Python's environment.
+"""`venv/bin/python tools/install_with_uv.py LOCK_FILE [UV [OPTION…]]`: install a lock file into this environment.
 
 uv is several times faster than pip. If it is not on the path, pip first installs the locked version. On any failure
 the exit code is 1, and the caller uses pip. Nothing is installed yet, so this uses only the standard library.
@@ -38,7 +38,7 @@ UV_DEFAULTS = {
 }
 
 
-def install_lock_file(lock_file: str, uv: str = "uv") -> None:
+def install_lock_file(lock_file: str, uv: str = "uv", *options: str) -> None:
     """Raises OSError or CalledProcessError."""
     if uv == "uv":
         uv = shutil.which("uv") or install_locked_uv()
@@ -49,7 +49,7 @@ def install_lock_file(lock_file: str, uv: str = "uv") -> None:
     environment = {**UV_DEFAULTS, **translate_pip_settings(pip_settings), **os.environ}
     # uv's errors can quote an index's password. pip runs next, and reports whatever is really wrong.
     has_pip = find_spec("pip") is not None
-    subprocess.run(command, env=environment, capture_output=has_pip, check=True)
+    subprocess.run([*command, *options], env=environment, capture_output=has_pip, check=True)
 
 
 def install_locked_uv() -> str:

@@ -14,13 +14,15 @@ from comun.config.settings import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
 FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "quoting.py", "dependencies.py", "secrets.py")
+FIRST_MODULES = ("bootstrap.py", "environment.py", "pythons.py")
 
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:
     """A project whose only program asks for the environment, and then for a package."""
     (tmp_path / "experimento").mkdir()
-    shutil.copy(ROOT / "experimento" / "environment.py", tmp_path / "experimento")
+    for name in FIRST_MODULES:
+        shutil.copy(ROOT / "experimento" / name, tmp_path / "experimento")
     (tmp_path / "tools").mkdir()
     shutil.copy(ROOT / "tools" / "install_with_uv.py", tmp_path / "tools")
     (tmp_path / "comun").mkdir()
@@ -49,6 +51,7 @@ def make_venv(project: Path) -> None:
     python.parent.mkdir(parents=True)
     python.write_text('#!/bin/sh\necho "venv: $*"\nexit 3\n')
     python.chmod(0o700)
+    (project / "venv" / ".requirements").touch()
 
 
 def test_a_command_goes_on_in_the_projects_own_environment(project: Path) -> None:
@@ -74,7 +77,7 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     project: Path,
 ) -> None:
     done = bare(project, "-m", "experimento", "up")
-    assert "Se crea venv/" in done.stderr
+    assert "Creando venv/" in done.stderr
     assert (project / "venv" / ".requirements").exists()
     elsewhere = [project / "venv" / "bin" / "python", "-I", "-c", "import experimento.environment"]
     assert subprocess.run(elsewhere, cwd=project.parent, check=False).returncode == 0
@@ -82,15 +85,21 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     assert re.search(
         r"Faltan paquetes, .*: celery, .* Reinstálelos con: .*pip install -r .*requirements.txt", done.stderr
     )
-    assert "Se crea" not in bare(project, "-m", "experimento", "up").stderr
+    assert "Creando" not in bare(project, "-m", "experimento", "up").stderr
 
 
 def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Path) -> None:
     (project / "requirements.txt").write_text("click\n")  # without its hash pip refuses it
     done = bare(project, "-m", "experimento", "up")
-    assert "No se pudo crear venv/" in done.stderr
+    assert "No se pudo instalar requirements.txt" in done.stderr
     assert done.returncode == 69
     assert not (project / "venv").exists()
+
+
+def test_an_environment_that_was_left_empty_is_finished(project):
+    bare(project, "-m", "venv", "--without-pip", "venv")
+    bare(project, "-m", "experimento", "up")
+    assert (project / "venv" / ".requirements").exists()
 
 
 def test_ctrl_c_during_the_installation_leaves_no_partial_environment(project):
@@ -103,6 +112,7 @@ def test_ctrl_c_during_the_installation_leaves_no_partial_environment(project):
 
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
-    first = ("experimento/environment.py", "test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
+    first = ("test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
+    first += tuple(f"experimento/{module}" for module in FIRST_MODULES)
     for name in (*first, *(f"comun/{module}" for module in FIRST_SHARED_MODULES)):
-        ast.parse((ROOT / name).read_text(), feature_version=(3, 9))
+        ast.parse((ROOT / name).read_text(), feature_version=(3, 8))

@@ -12,6 +12,7 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
+from experimento import bootstrap, pythons
 from tools import sbom
 
 ROOT = Path(__file__).parents[2]
@@ -29,10 +30,15 @@ LOCKS = ("requirements", "requirements-dev")
 NEEDED_BY_HAND = {"locust"}  # the load of several machines; `locustfile.py` is for those who have it
 
 
-def locked(name: str) -> dict[str, str]:
-    """Each package of a lock and its version."""
+def list_pins(name: str) -> list[tuple[str, str]]:
+    """Each package of a lock and its version; twice if the version depends on the Python."""
     pins = re.findall(r"^([\w.-]+)(?:\[[\w,-]+\])?==(\S+)", (ROOT / f"{name}.txt").read_text(), re.MULTILINE)
-    return {canonicalize_name(package): version for package, version in pins}
+    return [(canonicalize_name(package), version) for package, version in pins]
+
+
+def locked(name: str) -> dict[str, str]:
+    """Each package of a lock and its version for the newest Python."""
+    return dict(list_pins(name))
 
 
 def extras(name: str) -> dict[str, set[str]]:
@@ -71,7 +77,7 @@ def imported() -> set[str]:
 def test_every_line_of_a_lock_is_one_version_with_its_hashes(name: str) -> None:
     text = re.sub(r"^ *#.*\n", "", (ROOT / f"{name}.txt").read_text(), flags=re.MULTILINE)
     entry = r"[\w.-]+(?:\[[\w,-]+\])?==\S+(?: ; [^\\\n]+)? \\\n(?: +--hash=sha256:[0-9a-f]{64}(?: \\)?\n)+"
-    assert re.sub(entry, "", text) == ""
+    assert re.sub(entry, "", text).strip() == "--only-binary orjson"
 
 
 @pytest.mark.parametrize("name", LOCKS)
@@ -103,8 +109,12 @@ def test_the_locks_of_the_tests_pin_what_their_groups_ask_for():
 
 
 def test_what_runs_and_what_tests_have_the_same_versions() -> None:
-    runtime, tests = locked("requirements"), locked("requirements-dev")
-    assert {name: tests.get(name) for name in runtime} == runtime
+    assert set(list_pins("requirements")) <= set(list_pins("requirements-dev"))
+
+
+def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
+    declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"]
+    assert declared == f">=3.{pythons.OLDEST[1]},<3.{pythons.NEWEST[1] + 1}"
 
 
 def test_every_imported_distribution_is_declared() -> None:
@@ -115,7 +125,8 @@ def test_every_imported_distribution_is_declared() -> None:
 
 
 def test_everything_that_installs_insists_on_the_hashes() -> None:
-    installs = re.findall(r"pip install .*", (ROOT / "Makefile").read_text())
+    assert "--require-hashes" in bootstrap.PIP_OPTIONS
+    installs = re.findall(r"pip install .*-r .*", (ROOT / "Dockerfile").read_text())
     assert installs
     assert [line for line in installs if "--require-hashes" not in line] == []
 
@@ -148,9 +159,9 @@ def bill():
 def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_always_the_same(bill) -> None:
     document = json.loads(bill)
     assert bill == sbom.bill()
-    packages = {each["name"]: each for each in document["components"] if each["purl"].startswith("pkg:pypi/")}
-    assert {name: each["version"] for name, each in packages.items()} == locked("requirements")
-    hashes = [each["content"] for found in packages.values() for each in found["externalReferences"][0]["hashes"]]
+    packages = [each for each in document["components"] if each["purl"].startswith("pkg:pypi/")]
+    assert sorted((each["name"], each["version"]) for each in packages) == sorted(list_pins("requirements"))
+    hashes = [each["content"] for found in packages for each in found["externalReferences"][0]["hashes"]]
     assert sorted(hashes) == sorted(re.findall(r"sha256:(\w{64})", (ROOT / "requirements.txt").read_text()))
     assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.1"}
 

@@ -1,0 +1,247 @@
+"""Create `venv/` with a Python that can run the suite, and install a lock file into it.
+
+Both the Makefile and `environment.enter` use this module. It must work on an old Python with only the standard library.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+
+from comun.i18n import language
+from comun.i18n.language import _
+from comun.installation import ROOT
+from experimento.pythons import Python, explain_unsupported, find_pythons, inspect_python
+
+VENV = ROOT / "venv"
+PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
+LOCK = "requirements.txt"
+PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-user", "--require-hashes")
+WHEELS_ONLY = "--only-binary=:all:"
+INSTALLERS = {"pip", "setuptools", "uv", "wheel"}
+
+
+class InstallationError(Exception):
+    """Raised when `venv/` cannot be prepared. `comun.errors` is not for old Pythons."""
+
+
+class UnusablePython(InstallationError):
+    """Raised when one Python cannot serve, but another might."""
+
+
+class MissingWheel(UnusablePython):
+    """Raised when a locked package would have to be compiled."""
+
+
+def prepare_venv(lock: str = LOCK, uv: str = "uv", command: Sequence[str] = ()) -> None:
+    """Install a lock file into `venv/`, which is created if necessary. Raises InstallationError.
+
+    `command` starts the Python for a new `venv/`; without it, one is chosen. With an empty `uv`, pip installs.
+    """
+    existing = inspect_python(str(PYTHON))
+    if existing and _is_installed(lock):
+        return
+    if existing and _should_keep_venv(existing, uv):
+        _update_venv(existing, lock, uv)
+    elif command:
+        _create_with_first_usable([_require_python(command)], lock, uv)
+    else:
+        _create_with_first_usable(find_pythons(), lock, uv)
+    if not _run(str(PYTHON), "-m", "experimento.environment"):  # links the checkout
+        raise InstallationError(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+    _locate_stamp(lock).touch()
+
+
+def is_venv_unfinished() -> bool:
+    """Return whether `venv/` has no Python, or was left before its first package was installed."""
+    if not PYTHON.exists():
+        return True
+    return not _locate_stamp(LOCK).exists() and not _has_packages()
+
+
+def _locate_stamp(lock: str) -> Path:
+    """Return the file whose time says, to make as well, when a lock was installed."""
+    return VENV / f".{Path(lock).stem}"
+
+
+def _is_installed(lock: str) -> bool:
+    stamp = _locate_stamp(lock)
+    return stamp.exists() and stamp.stat().st_mtime >= (ROOT / lock).stat().st_mtime
+
+
+def _has_packages() -> bool:
+    records = [*VENV.glob("lib/*/site-packages/*-info"), *VENV.glob("Lib/site-packages/*-info")]
+    return any(record.name.split("-")[0] not in INSTALLERS for record in records)
+
+
+def _should_keep_venv(python: Python, uv: str) -> bool:
+    if _has_packages():  # some may be the user's own
+        return True
+    has_installer = python.has_pip or bool(shutil.which(uv))
+    return has_installer and not explain_unsupported(python)
+
+
+def _require_python(command: Sequence[str]) -> Python:
+    python = inspect_python(*command)
+    if not python:
+        raise InstallationError(_("Hace falta Python 3.11 a 3.15, y {name} no está.", name=" ".join(command)))
+    return python
+
+
+def _refuse_other_venv(command: Sequence[str]) -> None:
+    """Raise if `venv/` was made with another kind of Python than `command`, which would then have no effect."""
+    wanted = _require_python(command)
+    existing = inspect_python(str(PYTHON))
+    if existing and existing.build != wanted.build:
+        text = _("venv/ ya tiene Python {version}. Para usar {python}, antes: make clean")
+        raise InstallationError(text.format(version=existing.version, python=wanted))
+
+
+def _update_venv(python: Python, lock: str, uv: str) -> None:
+    obstacle = explain_unsupported(python)
+    try:
+        _install_lock(python, lock, uv, may_compile=not obstacle)
+    except InstallationError as exc:
+        if obstacle or isinstance(exc, MissingWheel):
+            remedy = _("Borre venv/ y repita la orden, que buscará otro Python.")
+            raise InstallationError(f"{obstacle or exc}\n{remedy}") from exc
+        raise
+
+
+def _create_with_first_usable(pythons: Iterable[Python], lock: str, uv: str) -> None:
+    """Prefer a Python that has all the wheels. If none has, compile the rest with the first that is supported."""
+    lacking_wheels: list[Python] = []
+    for python in pythons:
+        if any(python.build == tried.build for tried in lacking_wheels):
+            continue
+        try:
+            _create_venv(python, lock, uv, may_compile=False)
+        except UnusablePython as exc:
+            print(exc, file=sys.stderr)
+            if isinstance(exc, MissingWheel):
+                lacking_wheels.append(python)
+        else:
+            return
+    if not lacking_wheels:
+        raise InstallationError(_("Instale lo que falta, o elija otro Python: make PYTHON=python3.14 …"))
+    _create_venv(lacking_wheels[0], lock, uv, may_compile=True)
+
+
+def _create_venv(python: Python, lock: str, uv: str, *, may_compile: bool) -> None:
+    obstacle = explain_unsupported(python)
+    if obstacle:
+        raise UnusablePython(obstacle)
+    if not python.has_ensurepip:
+        text = _("A {python} le falta ensurepip. En Debian y Ubuntu: apt install {package}")
+        raise UnusablePython(text.format(python=python, package="python{}.{}-venv".format(*python.series)))
+    if VENV in Path(python.path).parents:  # the folder is activated, and about to be cleared
+        python = python._replace(path=os.path.realpath(python.path))
+
+    print(_("Creando venv/ con {python}…", python=python), flush=True)
+    with _remove_venv_on_failure():
+        if not _run(python.path, "-m", "venv", "--clear", "venv"):
+            raise UnusablePython(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+        _install_lock(python._replace(has_pip=True), lock, uv, may_compile=may_compile)
+
+
+@contextmanager
+def _remove_venv_on_failure() -> Iterator[None]:
+    earlier_handler = signal.getsignal(signal.SIGINT)
+    if earlier_handler is signal.SIG_DFL:  # Ctrl-C would end the process without the clean-up below
+        signal.signal(signal.SIGINT, lambda number, _frame: sys.exit(128 + number))
+    try:
+        yield
+    except BaseException:
+        shutil.rmtree(VENV, ignore_errors=True)
+        raise
+    finally:
+        signal.signal(signal.SIGINT, earlier_handler)
+
+
+def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> None:
+    """Install with uv, or with pip if that fails. Neither writes bytecode: most of scipy is never imported."""
+    if uv:
+        print(_("Instalando {lock} en venv/ con {installer}…", lock=lock, installer="uv"), flush=True)
+        options = [WHEELS_ONLY] if python.has_pip else []  # compiling is left to pip, where there is one
+        if _run(str(PYTHON), "tools/install_with_uv.py", lock, uv, *options):
+            return
+        print(_("No se pudo con uv."), end=" ")
+
+    print(_("Instalando {lock} en venv/ con {installer}…", lock=lock, installer="pip"), flush=True)
+    pip = [str(PYTHON), "-m", "pip", "install", *PIP_OPTIONS, "-r", lock]
+    has_installed, errors = _run_and_read_errors(*pip, WHEELS_ONLY)
+    if has_installed:
+        return
+    package = _find_missing_wheel(errors, lock)
+    if not package:
+        raise InstallationError(_("No se pudo instalar {lock}; la causa está en las líneas de arriba.", lock=lock))
+
+    text = _("No hay wheel de {package} para {python} en {platform}.")
+    problem = text.format(package=package, python=python, platform=python.platform)
+    if not may_compile:
+        raise MissingWheel(problem)
+    print(_("Compilando {package}; puede tardar varios minutos…", package=package), flush=True)
+    if not _run(*pip):
+        remedy = _(
+            "Tampoco se pudo compilar. Hay wheels para CPython 3.11 a 3.14 (64 bits, con GIL) en macOS, en Linux "
+            "con glibc y en Windows x64. También puede usar: docker compose up"
+        )
+        raise MissingWheel(f"{problem} {remedy}")
+
+
+def _find_missing_wheel(pip_errors: str, lock: str) -> str | None:
+    """Return the package for which pip found no wheel, or None if it failed for another reason."""
+    unmatched = re.search(r"No matching distribution found for ([\w.-]+)", pip_errors)
+    if not unmatched:
+        return None
+    # pip says the same when it cannot read the index. It has then retried, or has not found even the lock's first
+    # package, whose wheel serves every platform.
+    packages = re.findall(r"^\w[\w.-]*", (ROOT / lock).read_text("utf-8"), re.MULTILINE)
+    is_index_unreadable = "Retrying" in pip_errors or unmatched[1] in packages[:1]
+    return None if is_index_unreadable else unmatched[1]
+
+
+def _run(*command: str) -> bool:
+    return subprocess.run(command, cwd=ROOT, check=False).returncode == 0
+
+
+def _run_and_read_errors(*command: str) -> tuple[bool, str]:
+    """Return whether a command succeeded, and its error output, which the user also sees as it comes."""
+    errors = ""
+    with subprocess.Popen(command, cwd=ROOT, stderr=subprocess.PIPE, text=True, errors="replace") as process:
+        for line in process.stderr or ():
+            sys.stderr.write(line)
+            errors += line
+    return process.returncode == 0, errors
+
+
+def main() -> None:
+    """The Makefile's entry point."""
+    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+        signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback on Ctrl-C
+    sys.stdout.reconfigure(errors="replace")  # type: ignore[union-attr]
+    language.start(sys.argv)
+    parser = argparse.ArgumentParser()
+    parser.add_argument("lock")
+    parser.add_argument("--uv", default="uv")
+    parser.add_argument("--refuse-other-venv", action="store_true")
+    parser.add_argument("--python", nargs=argparse.REMAINDER, default=[])
+    arguments = parser.parse_args()
+    try:
+        if arguments.refuse_other_venv:
+            _refuse_other_venv(arguments.python)
+        prepare_venv(arguments.lock, arguments.uv, arguments.python)
+    except InstallationError as exc:
+        sys.exit(str(exc))
+
+
+if __name__ == "__main__":
+    main()
