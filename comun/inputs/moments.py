@@ -26,6 +26,7 @@ _RANGE = re.compile(rf"(?:{_DATE})\D{{1,7}}{_TIME} ?(?:-|/|\.\.|to|a|hasta) ?\d.
 _WITHOUT_DATE = re.compile(rf"(?!\d{{5}}){_TIME}(?: ?(?:-|to|a|hasta) ?\d\d?(?:[:.h]?\d\d){{0,2}}[ apmh.]*)?", re.ASCII)
 _YEAR_LAST = re.compile(r"\d\d?[-/.]\d\d?[-/.]\d\d")
 _ZONE_NAME = re.compile(r".*\d [a-z][a-z_/]{2,}")
+_EARLY_FRACTION = re.compile(r"(?<=\d[ Tt])(?P<hour>\d\d)(?::?(?P<minute>\d\d))?(?=[.,]\d)")
 _YEARS = range(2000, 2100)
 # The offsets that some place uses, in minutes.
 _REAL_OFFSETS = {*range(-720, 841, 60), -570, -210, -150, 210, 270, 330, 345, 390, 525, 570, 630, 765, 825}
@@ -51,9 +52,15 @@ def parse_moment(value: object) -> Moment:
             return moment
     expected = _describe_expected(text)
     with suppress(ValueError):  # Python also reads forms that nobody means, such as `22.5` for 22:00:00.5
-        if (lenient := datetime.fromisoformat(str(value).strip())).year in _YEARS:
+        if (lenient := _parse_lenient_iso(str(value).strip())).year in _YEARS:
             return Moment(lenient, doubt=Doubt(_("debe ser {allowed}", allowed=expected), refuses=True))
     raise ValueError(expected)
+
+
+def _parse_lenient_iso(text: str) -> datetime:
+    """Read `22.5` as Python 3.11 does. Python 3.15 refuses it, but a stored targets file may have it."""
+    with_seconds = _EARLY_FRACTION.sub(lambda match: f"{match['hour']}:{match['minute'] or '00'}:00", text)
+    return datetime.fromisoformat(with_seconds)
 
 
 def _build_moment(match: re.Match[str]) -> Moment:

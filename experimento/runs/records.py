@@ -3,7 +3,7 @@
 import json
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from enum import StrEnum
 from http import HTTPStatus
@@ -233,6 +233,8 @@ def find_folder(path: Path) -> Path:
                 raise UnreadableRun(_("{path}: no señala ninguna carpeta que esté a su lado", path=path))
             path = path.parent / name
         if not path.is_dir():
+            with suppress(FileNotFoundError, NotADirectoryError, ValueError):
+                path.stat()  # raises the other errors, which `is_dir` hides on newer Pythons
             raise UnreadableRun(_("{path}: no existe esa carpeta de ejecución", path=path))
         return path.resolve()
     except OSError as exc:  # such as a name that is too long

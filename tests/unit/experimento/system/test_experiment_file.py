@@ -81,7 +81,7 @@ def test_the_published_schema_is_that_of_the_program() -> None:
         (LEAST + "[require]\nthat = ['p99']\n", 0, "requisito «p99»: se espera MÉTRICA OPERADOR VALOR"),
         (LEAST + "[[hop]]\ntask = 'a.pay'\n[[hop]]\ntask = 'b.pay'\n", 0, "el salto «pay» necesita otro «name»"),
         (LEAST + "headers = { A = '${SECRET}' }\n", 5, "put.headers.A: falta la variable de entorno SECRET"),
-        (LEAST + "headers = {\n", 5, "no es TOML"),
+        (LEAST + "headers = {]\n", 5, "no es TOML"),
         (LEAST + "method = 'GET'\nmethod = 'POST'\n", 6, "repite lo que ya está dicho"),
         (LEAST.replace("http://", ""), 4, "put.url: se espera una dirección http://… o https://…"),
         (LEAST.replace("shop", "shop:abc"), 4, "put.url: se espera una dirección http://… o https://…"),

@@ -178,7 +178,7 @@ AMBIGUOUS = [  # release 1.3.0 accepted each
         (window("01/03/2027 22:00"), "con el año primero"),
         (window("2027-03-01 22:00 CET"), "la zona horaria va en timezone"),
         (window("2027-02-30 22:00"), "una fecha con su hora"),
-        (WEB + "[[maintenance]]\nstart = 2027-03-01 22:00", "una expresión de cron va entre comillas"),
+        (WEB + "[[maintenance]]\nstart = 2027-03-01 9:00", "una expresión de cron va entre comillas"),
         ('[[target]]\nname = "a"\ncron = 30 3 * * *', "una expresión de cron va entre comillas"),
     ],
 )
