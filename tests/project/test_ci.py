@@ -81,7 +81,7 @@ def is_extended(check):
 
 def test_the_gate_runs_the_quick_stages_and_its_list(script):
     *side_by_side, quick, listed = script.list_checks()
-    lint, newest_python = sorted(side_by_side, key=len)
+    lint, newest_python = sorted((line for line in side_by_side if line.startswith("make")), key=len)
     assert (lint, quick, listed) == ("make lint", "make test", "make test-extended GATE=1")
     assert "TESTS=tests/unit " in newest_python
 
