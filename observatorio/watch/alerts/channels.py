@@ -85,10 +85,12 @@ def deliver_with_retries(
     """Deliver one alert that is in no backlog, retrying with backoff. Return whether anybody may have got it.
 
     Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`. A recipient who does not
-    reply needs a long pause. If `defer` is given, it gets the delivery in place of that wait.
+    reply needs a long pause. If `defer` is given, it gets the delivery in place of that wait. The caller is then
+    about to exit, so a Retry-After above LONGEST_PAUSE ends the retries too.
     """
     delivery = Delivery(alert)
     history = RecipientHistory()
+    is_too_long = False
     for attempt in range(1, attempts + 1):
         try:
             delivery.attempt(deliver, time.time(), history)
@@ -100,12 +102,14 @@ def deliver_with_retries(
         rest = delivery.measure_rest(deliver, time.time(), history)
         if delivery.unanswered and defer is None:
             pause = max(pause, rest)
-        if attempt == attempts or delivery.is_refused or rest > pause:
+        is_too_long = defer is not None and pause > LONGEST_PAUSE
+        if is_too_long or attempt == attempts or delivery.is_refused or rest > pause:
             break
         time.sleep(pause)
         if not is_wanted():
             return None
-    if delivery.unanswered and defer:
+    is_partly_delivered = is_too_long and delivery.may_have_arrived
+    if defer and (delivery.unanswered or is_partly_delivered):
         defer(delivery)
     else:
         log.error("alert channel=%s given up: %s", name, alert["text"])

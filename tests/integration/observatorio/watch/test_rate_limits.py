@@ -212,3 +212,10 @@ def test_an_alert_to_a_room_that_the_bot_had_to_create_is_retried(broker_url, in
     inboxes.faults.clear()
     sender.wait(1)
     assert inboxes.list_numbers("!new:example.org") == [1]
+
+
+def test_a_failed_start_defers_a_long_wait_and_does_not_sleep_through_it(inboxes):
+    deferred = []
+    inboxes.faults["ops"] = Refusal(429, "3600")
+    assert deliver_with_retries("ntfy", Service(TWO_TOPICS, 1), make_alert(1), defer=deferred.append)
+    assert (inboxes.attempts["ops"], inboxes.list_numbers("dev"), len(deferred)) == (1, [1], 1)
