@@ -59,8 +59,8 @@ def render_csv(summary: Summary) -> str:
     )
     if accounting := summary["accounting"]:
         unmeasured = {"unmeasured": accounting.get("unmeasured")}
-        ends = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
-        findings = {name: accounting[name]["count"] for name in FINDINGS}
+        ends: dict[str, int] = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
+        findings: dict[str, int] = {name: accounting[name]["count"] for name in FINDINGS}
         writer.writerows(_to_csv_rows("checks", "", ends | unmeasured))
         writer.writerows(_to_csv_rows("findings", "", findings | unmeasured))
     downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {}), "proven": None}
