@@ -9,9 +9,8 @@ import redis
 
 from comun import store
 from comun.checks import Check
-from comun.ids import requested_at
 from comun.store import RUN, SET_ASIDE, UNNUMBERED, Command, Write, entries
-from comun.store.result_codec import decode_result, encode_result
+from comun.store.result_codec import decode_result, encode_result, make_result_key
 from comun.store.script import Script
 
 
@@ -164,12 +163,12 @@ class Results:
 
     def _delete_result(self, check_id: str) -> None:
         with store.translate_errors():
-            self._client.hdel(_make_bucket_key(check_id), check_id)
+            self._client.hdel(make_result_key(check_id), check_id)
 
     def get(self, check_id: str) -> Check | None:
         """Return a check's result, or None if it has not ended or its result was trimmed."""
         pipe = self._client.pipeline(transaction=False)
-        pipe.hget(_make_bucket_key(check_id), check_id)
+        pipe.hget(make_result_key(check_id), check_id)
         packed = entries.fetch_replies(pipe)[0]
         return _decode_stored(check_id, packed) if packed else None
 
@@ -199,10 +198,6 @@ def _split_by_second(checks: Sequence[Check]) -> list[tuple[int, list[Check]]]:
         for second, bucket in checks_by_second.items()
         for start in range(0, len(bucket), _PART)
     ]
-
-
-def _make_bucket_key(check_id: str) -> str:
-    return f"{store.RESULTS}{requested_at(check_id) // 1_000_000}"
 
 
 def _decode_stored(check_id: str, packed: str) -> Check | None:

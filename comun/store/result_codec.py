@@ -2,11 +2,16 @@
 
 import orjson
 
-from comun import causes
+from comun import causes, store
 from comun.checks import Check, Reading, add_reading, make_failed
 from comun.ids import requested_at
 from comun.messages import PATH_HOPS, Status
 from comun.store import entries
+
+
+def make_result_key(check_id: str) -> str:
+    """Return the key of the hash that holds a check's result: there is one for each second of requests."""
+    return f"{store.RESULTS}{requested_at(check_id) // 1_000_000}"
 
 
 def encode_result(check: Check) -> str:

@@ -52,11 +52,13 @@ class FaultLoad:
     options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
     rate: float | None = None  # requests a second of an open model
     repeat: RepeatPlan | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
+    baseline: float = 0.0  # the least seconds before the fault, in which `masked` learns the usual answers
 
     @property
     def before(self) -> float:
         """Seconds of load before the fault is injected."""
-        return _WARM_UP if self.repeat else round(0.3 * self.seconds, 1)
+        default = _WARM_UP if self.repeat else round(0.3 * self.seconds, 1)
+        return max(default, self.baseline)
 
     @property
     def requests(self) -> int:

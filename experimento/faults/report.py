@@ -15,7 +15,7 @@ from experimento.faults.outcome import FaultResult, Phase, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.faults.timeline_plot import build_timeline
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.masking import NOTHING, adds_too_many
+from experimento.judgement.masking import NOTHING
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import list_caveats
 from experimento.judgement.unmeasured import get_measured_count, publish_figures, withhold_figures
@@ -28,6 +28,7 @@ from experimento.judgement.wording import (
     describe_served_counts,
     explain_added_answers,
     explain_assumption,
+    explain_possible_rise,
     format_sentences,
     format_setting,
     list_quotations,
@@ -231,18 +232,8 @@ def _is_unconfirmed(fault_run: FaultRun) -> bool:
 
 def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
     """Say what was seen and what it proves. An early end is left out, because it has a line of its own."""
-    if item["subject"] == MASKED and item["verdict"] != Verdict.INCONCLUSIVE and (masked := summary.get("masked")):
-        values = {
-            "served": describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0)),
-            "share": percent(item["target"]),
-        }
-        if (unavailable := masked.get("unavailable")) and adds_too_many(unavailable, item["target"]):
-            values["served"] = explain_added_answers(unavailable)
-        if item["verdict"] == Verdict.MET and masked.get("doubt"):
-            return f"{values['served']}; {masked['doubt']}"
-        if item["verdict"] == Verdict.MET:
-            return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", **values)
-        return _("{served}; los clientes notan el fallo", **values)
+    if item["subject"] == MASKED and item["verdict"] != Verdict.INCONCLUSIVE and "masked" in summary:
+        return _explain_masking(item, summary)
     if item["subject"] == MASKED and item["more"]:
         remedy = _(
             "para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]"
@@ -250,6 +241,26 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
         return f"{item['reason']}; {remedy}"
     detection = summary.get("detection")
     return item["reason"].removesuffix(f"; {detection['stopped']}") if detection else item["reason"]
+
+
+def _explain_masking(item: RequirementResult, summary: Summary) -> str:
+    """Explain why `masked` is met, or not met."""
+    masked = summary["masked"]
+    unavailable = masked.get("unavailable")
+    served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
+    if item["verdict"] == Verdict.NOT_MET:
+        facts = [served] if masked["good"] < masked["total"] else []
+        if unavailable and unavailable["has_risen"]:
+            facts.append(explain_added_answers(unavailable))
+        return _("{served}; los clientes notan el fallo", served="; ".join(facts or [served]))
+    if masked.get("doubt"):
+        return f"{served}; {masked['doubt']}"
+    if unavailable:
+        return f"{served}; {explain_possible_rise(unavailable)}"
+    if "experiment" not in summary["run"]["plan"]:  # as when the receptor has outages of its own
+        return _("{served}; sus respuestas no se compararon con las de antes", served=served)
+    share = percent(item["target"])
+    return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", served=served, share=share)
 
 
 def _quote(text: str) -> Untrusted:

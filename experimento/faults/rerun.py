@@ -9,6 +9,8 @@ from experimento.faults.experiment import FaultLoad, compute_excused_window
 from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.report import count_deciding_repetitions
 from experimento.faults.runner import FaultRun
+from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
+from experimento.judgement.models import UnavailableAnswers
 from experimento.stats.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Verdict
 from experimento.system.file.fault_tables import MOST_REPETITIONS
@@ -54,6 +56,9 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
         if item["subject"] in OF_MONITOR:
             continue
         if item["subject"] == MASKED:
+            shares = summary.get("masked", {}).get("unavailable")
+            if shares and item["verdict"] == Verdict.INCONCLUSIVE:
+                yield from _size_answers(load, shares)
             if item["more"]:
                 sent = summary["masked"]["total"]
                 yield _size_masking(load, sent, _MARGIN * (sent + item["more"]), rate * hold)
@@ -62,6 +67,13 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
             yield "--duration", _MARGIN * max(needed / rate + end - start, load.seconds)
         elif item["verdict"] == Verdict.NOT_MET:  # by itself, but it may be chance among several
             yield "--duration", 2 * summary["run"]["seconds"]
+
+
+def _size_answers(load: FaultLoad, shares: UnavailableAnswers) -> Iterator[tuple[str, float]]:
+    """Yield the duration that gives a long enough baseline of answers before a single fault."""
+    if shares["baseline"] < SHORTEST_BASELINE and not load.repeat:
+        baseline_seconds = load.before * PLANNED_BASELINE / shares["baseline"]
+        yield "--duration", baseline_seconds / (1 - _AFTER_INJECTION)
 
 
 def _size_masking(load: FaultLoad, sent: int, needed: float, in_whole_fault: float) -> tuple[str, float]:

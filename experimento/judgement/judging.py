@@ -8,14 +8,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from comun.i18n.figures import count, percent
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.accounting import explain_unreconciled, judge_count
+from experimento.judgement.added_answers import AnswerComparison, compare_answers, discount_added_answers
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.explanation import OutageAssumption, explain_judgement
 from experimento.judgement.masking import (
-    adds_too_many,
-    compare_unavailable_answers,
-    discount_added_answers,
     estimate_masked_share,
     explain_masking_doubt,
     select_requests,
@@ -36,6 +34,7 @@ from experimento.judgement.wording import (
     describe_served_counts,
     explain_added_answers,
     explain_plain_failure,
+    explain_possible_rise,
     explain_renewals,
     explain_wide_miss,
 )
@@ -228,9 +227,7 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
         item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
         return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
     if requirement.subject == "reported":
-        available = measures.available[measures.answered]
-        item = _judge_share(requirement, available, assumption)
-        return _attach_time_claim(item, measures.clock[measures.answered], available, run.plan, assumption.pace)
+        return _judge_reported(run, measures, requirement, assumption)
     is_acceptance_only = not run.reconciled and "experiment" not in run.plan
     item = _judge_share(requirement, measures.served, assumption, is_acceptance_only=is_acceptance_only)
     if run.plan.get("sequential"):
@@ -241,6 +238,28 @@ def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, a
     if run.plan.get("stalled"):
         item = _refute_if_below_target(item, measures)
     return _attach_time_claim(item, measures.clock, measures.served, run.plan, assumption.pace)
+
+
+def _judge_reported(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
+    """Judge the share of `Disponible` among the answers. A pass must also hold if each missing answer is a bad one.
+
+    A tactic that forwards only the good answers reports 100 %, while a tenth of its clients get nothing.
+    """
+    available = measures.available[measures.answered]
+    item = _judge_share(requirement, available, assumption)
+    unanswered = int((measures.accepted & ~measures.answered).sum())
+    if unanswered and item["verdict"] != Verdict.NOT_MET:
+        worst_case = _judge_share(requirement, (measures.available & measures.answered)[measures.accepted], assumption)
+        why = ngettext(
+            "{n} consulta aceptada no tiene respuesta, y contándola como mala queda el {share}",
+            "{n} consultas aceptadas no tienen respuesta, y contándolas como malas queda el {share}",
+            unanswered,
+            n=count(unanswered),
+            share=percent(worst_case["observed"]),
+        )
+        if worst_case["verdict"] != Verdict.MET:
+            item = _withhold_verdict(item, f"{item['counts']}; {why}")
+    return _attach_time_claim(item, measures.clock[measures.answered], available, run.plan, assumption.pace)
 
 
 def _refute_if_below_target(item: Item, measures: Measures) -> Item:
@@ -256,18 +275,49 @@ def _refute_if_below_target(item: Item, measures: Measures) -> Item:
 
 
 def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
-    """Judge the share served while a fault was active. Failures outside the faults count against it too.
+    """Judge the share of the clients who did not notice a fault: they were served, and their answer was no worse."""
+    item = _judge_served_during_faults(run, measures, requirement, assumption)
+    comparison = compare_answers(run, measures)
+    return _weigh_added_answers(item, requirement, comparison) if comparison else item
 
-    So do the `No disponible` answers that the fault adds: the request is served, but its client notices.
+
+def _weigh_added_answers(item: Item, requirement: Requirement, comparison: AnswerComparison) -> Item:
+    """Correct the result of `masked` for the `No disponible` answers that the faults add.
+
+    `masked>=90%` allows ten points. A rise of 15 to 25 points is not met, 5 to 15 is inconclusive, and 2 to 8 is met.
     """
+    shares = comparison.shares
+    if shares is None:
+        return downgrade_unproven(item, comparison.doubt) if comparison.doubt else item
+
+    if shares["has_risen"]:
+        item = {**item, "observed": discount_added_answers(item["observed"] or 0.0, shares)}
+    if item["verdict"] == Verdict.NOT_MET and not shares["has_risen"]:
+        return item
+    best_share = (item["high"] or 1.0) * (1 - shares["added"])
+    if shares["added"] and best_share < requirement.value:
+        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(shares), observed=item["observed"])
+
+    worst_share = (item["low"] or 0.0) * (1 - shares["most_added"])
+    item = {**item, "reason": f"{item['reason']}; {explain_possible_rise(shares)}"}
+    if shares["has_risen"]:
+        item = {**item, "low": worst_share, "high": best_share}
+    if worst_share >= requirement.value:
+        return item
+    if shares["has_risen"]:
+        why = _("la subida es real, pero quizá cabe en lo que permite el requisito; aumente --rate o use --repeat")
+        return downgrade_unproven(item, why)
+    return downgrade_unproven(item, comparison.doubt) if comparison.doubt else item
+
+
+def _judge_served_during_faults(
+    run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption
+) -> Item:
+    """Judge the share served while a fault was active. Failures outside the faults count against it too."""
     requests = select_requests(run, measures)
     if not requests.during.any():
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
     served = measures.served[requests.counted]
-    unavailable = compare_unavailable_answers(run, measures)
-    if unavailable and adds_too_many(unavailable, requirement.value):
-        observed = discount_added_answers(float(served.mean()), unavailable)
-        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(unavailable), observed=observed)
     by_time = compute_share_by_time(measures.clock, measures.served, requests.counted)
     share = estimate_masked_share(served, assumption.outage)
     reason = describe_served_counts(share.good, share.total, int(requests.stray.sum()))

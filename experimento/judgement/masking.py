@@ -11,7 +11,6 @@ import numpy as np
 
 from comun.i18n.language import _
 from experimento.judgement.measures import Measures, flag_unjudged
-from experimento.judgement.models import UnavailableAnswers
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -26,8 +25,6 @@ _INSTANT = 500_000  # a single fault that is undone sooner is instantaneous
 _PAUSE = 2_000_000  # time without a failure that ends an outage
 _SPACINGS = 10  # so does a run of served requests this many times longer than was usual during the fault
 _NEVER = 2**62
-_ANSWER_ALPHA = 0.0005  # for each of two bounds, so that a fault which changes no answer is blamed once in 1,000 runs
-_CHANGING_ANSWERS = ("receptor-down", "receptor-hanging", "receptor-malformed")  # faults
 
 
 class ActiveFault(NamedTuple):
@@ -119,40 +116,6 @@ def estimate_masked_share(served: Flags, outage: int = 1) -> Estimate:
     """
     share = estimate_rate(served, outage)
     return replace(share, interval=Interval(share.interval.low, exact(share.good, share.total).high))
-
-
-def compare_unavailable_answers(run: Run, measures: Measures) -> UnavailableAnswers | None:
-    """Compare the share of `No disponible` during the faults with the share at other times.
-
-    Returns None if that says nothing: for another system, or if the receptor's own outages could explain a difference.
-    """
-    fault_names = {event.name for event in run.events if event.kind is EventKind.INJECTED}
-    may_be_own_outage = run.plan.get("receptor_has_outages") and fault_names.isdisjoint(_CHANGING_ANSWERS)
-    if "experiment" in run.plan or may_be_own_outage:
-        return None
-    is_near_a_fault = np.zeros(len(measures.intended), bool)
-    for fault in list_active_faults(run):  # the receptor notices an undo a little later
-        is_near_a_fault |= (measures.done >= fault.started) & (measures.intended < fault.undone + _PAUSE)
-    is_during = select_requests(run, measures).during
-    during = ~measures.available[measures.answered & is_during]
-    usual = ~measures.available[measures.answered & ~is_during & ~is_near_a_fault]
-    if not len(during) or not len(usual):
-        return None
-    effect = estimate_rate(~usual).effect  # a receptor that usually fails in streaks needs more evidence
-    least_during = exact(during.sum() / effect, len(during) / effect, _ANSWER_ALPHA).low
-    most_usual = exact(usual.sum() / effect, len(usual) / effect, _ANSWER_ALPHA).high
-    return {"during": float(during.mean()), "usual": float(usual.mean()), "added": max(0.0, least_during - most_usual)}
-
-
-def adds_too_many(unavailable: UnavailableAnswers, target: float) -> bool:
-    """Return whether the faults clearly add more `No disponible` answers than `masked>=target` allows."""
-    return unavailable["added"] > 1 - target
-
-
-def discount_added_answers(served_share: float, unavailable: UnavailableAnswers) -> float:
-    """Return the share that noticed nothing: 50 % if all are served, but `No disponible` rises from 10 % to 60 %."""
-    added_share = unavailable["during"] - unavailable["usual"]
-    return served_share * (1 - added_share)
 
 
 def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:

@@ -117,8 +117,12 @@ class UnavailableAnswers(TypedDict):
     """The share of the suite's answers that were `No disponible`."""
 
     during: float  # the faults
-    usual: float  # before and after them
+    usual: float  # before the first injection
     added: float  # the least that the faults added, with 99.9 % confidence
+    most_added: float  # the most, likewise
+    has_risen: bool  # chance does not explain the difference
+    baseline: int  # the number of answers behind `usual`
+    aftermath: NotRequired[int]  # answers after the faults that `during` includes, because the rise outlasted them
 
 
 class MaskedShare(Share):

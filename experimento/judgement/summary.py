@@ -20,6 +20,7 @@ from experimento.judgement.accounting import (
     explain_unreconciled,
     sample_trails,
 )
+from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.detection import describe_detection, explain_early_end
 from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
 from experimento.judgement.failure_cause import explain_failure
@@ -27,7 +28,6 @@ from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
     Masking,
-    compare_unavailable_answers,
     count_noticed_faults,
     estimate_masked_share,
     explain_masking_doubt,
@@ -232,8 +232,9 @@ def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_f
         withhold_share(masked)
     masked["stray"] = int(requests.stray.sum())
     masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
-    if unavailable := compare_unavailable_answers(run, measures):
-        masked["unavailable"] = unavailable
+    comparison = compare_answers(run, measures)
+    if comparison and comparison.shares:
+        masked["unavailable"] = comparison.shares
     if run.observations is not None:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked

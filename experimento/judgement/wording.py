@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping
+from math import ceil
 from typing import Any
 
 from comun.http.body import BODY_LIMIT
@@ -152,12 +153,27 @@ def explain_partly_read(number: int) -> str:
 
 def explain_added_answers(unavailable: UnavailableAnswers) -> str:
     """Give the share of `No disponible` during the faults beside the usual one."""
-    return _(
-        "durante el fallo, el {during} de las respuestas fue «{status}»; fuera de él, el {usual}",
-        status=_(Status.UNAVAILABLE.text),
-        during=percent(unavailable["during"]),
-        usual=percent(unavailable["usual"]),
-    )
+    shares = {
+        "status": _(Status.UNAVAILABLE.text),
+        "during": percent(unavailable["during"]),
+        "usual": percent(unavailable["usual"]),
+    }
+    if "aftermath" in unavailable:
+        return _(
+            "durante el fallo y las {n} respuestas siguientes, el {during} fue «{status}», frente al {usual} de antes",
+            n=count(unavailable["aftermath"]),
+            **shares,
+        )
+    return _("durante el fallo, el {during} de las respuestas fue «{status}», frente al {usual} de antes", **shares)
+
+
+def explain_possible_rise(unavailable: UnavailableAnswers) -> str:
+    """Give both shares of `No disponible`, and the largest rise that they leave possible."""
+    shares = explain_added_answers(unavailable)
+    if not unavailable["most_added"]:
+        return shares
+    points = decimal(ceil(1_000 * unavailable["most_added"]) / 10, 1)
+    return _("{shares}; la muestra no excluye una subida de hasta {points} puntos", shares=shares, points=points)
 
 
 def is_rerun_tempting(summary: Summary) -> bool:

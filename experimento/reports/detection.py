@@ -6,9 +6,9 @@ from typing import Any
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
+from experimento.judgement.added_answers import discount_added_answers
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
-from experimento.judgement.masking import discount_added_answers
 from experimento.judgement.models import (
     Detection,
     IncidentEntry,
@@ -51,7 +51,7 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
         is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
         share = masked["ratio"]
         answers = ""
-        if (unavailable := masked.get("unavailable")) and unavailable["added"]:
+        if (unavailable := masked.get("unavailable")) and unavailable["has_risen"]:
             share = discount_added_answers(share or 0.0, unavailable)
             answers = explain_added_answers(unavailable)
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
@@ -69,7 +69,7 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the confidence interval of each figure, and how the monitor was observed."""
     rows = []
     masked = summary.get("masked")
-    has_added_answers = masked and "unavailable" in masked and masked["unavailable"]["added"]
+    has_added_answers = masked and "unavailable" in masked and masked["unavailable"]["has_risen"]
     if masked and not has_added_answers:  # the interval is that of the served share alone
         rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
     if not (detection := summary.get("detection")):

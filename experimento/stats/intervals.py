@@ -4,7 +4,8 @@ The exact binomial bounds come from `comun.stats.intervals`. `scipy.special` is 
 second; `scipy.stats` is avoided because it would take as long again.
 """
 
-from math import ceil, inf, log
+from math import ceil, hypot, inf, log
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -200,3 +201,40 @@ def poisson_p_value(number: int, mean: float) -> float:
     from scipy.special import gammainc  # noqa: PLC0415
 
     return float(gammainc(number, mean)) if number else 1.0
+
+
+class ShareSample(NamedTuple):
+    """The cases in a sample that is not empty. A design effect makes both numbers fractional."""
+
+    cases: float
+    size: float
+
+    @property
+    def share(self) -> float:
+        return self.cases / self.size
+
+
+def rise_p_value(before: ShareSample, after: ShareSample) -> float:
+    """Return the probability of so many cases `after`, if the share has not changed: Fisher's exact test, one-sided."""
+    from scipy.special import gammaln, softmax  # noqa: PLC0415
+
+    others_before = before.size - before.cases
+    others_after = after.size - after.cases
+    # Every table with the same totals arises from moving some cases from `before` to `after`, and as many others back.
+    moved = np.arange(-int(min(after.cases, others_before)), int(min(before.cases, others_after)) + 1)
+    cells = np.array([before.cases - moved, others_before + moved, after.cases + moved, others_after - moved])
+    chances = softmax(-gammaln(cells + 1).sum(axis=0))
+    return float(chances[moved >= 0].sum())
+
+
+def bound_rise(before: ShareSample, after: ShareSample, alpha: float) -> Interval:
+    """Return bounds on the rise of a share, each wrong with a probability of about `alpha`.
+
+    This is Newcombe's method, which adds the squared margins of the two shares. Here those margins are exact.
+    """
+    before_bounds = exact(before.cases, before.size, alpha)
+    after_bounds = exact(after.cases, after.size, alpha)
+    rise = after.share - before.share
+    margin_below = hypot(after.share - after_bounds.low, before_bounds.high - before.share)
+    margin_above = hypot(after_bounds.high - after.share, before.share - before_bounds.low)
+    return Interval(rise - margin_below, rise + margin_above)

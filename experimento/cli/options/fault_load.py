@@ -20,6 +20,7 @@ from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
 from experimento.faults.detection import choose_timing
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
+from experimento.judgement.added_answers import PLANNED_BASELINE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
@@ -93,27 +94,27 @@ def plan_load(
     )
     faults = [_set_hold_time(fault, required, system, repeat, 1.1 * to_mask / get_rate(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
+    baseline = _size_baseline(masked, system, get_rate(sample))
+    after_injection = max(fault.lasts for fault in faults) + _AFTER
     if is_computed:
-        excused = max((end - start for start, end in _list_excused_windows(faults, FaultLoad())), default=0.0)
-        uncounted = excused + sum(end - start for start, end in windows)
-        seconds_needed = (
-            count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE) / get_rate(sample) + uncounted
-        )
+        needed = count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE)
+        seconds_needed = needed / get_rate(sample) + _count_excluded_seconds(faults, windows)
         # Poisson arrivals fall short of their mean, and a closed load rounds its requests down.
-        least = 1 if repeat else max(FaultLoad().seconds, *(ceil((fault.lasts + _AFTER) / 0.7) for fault in faults))
+        least = 1 if repeat else max(FaultLoad().seconds, ceil(after_injection / 0.7), ceil(baseline + after_injection))
         seconds = min(LONGEST, max(least, ceil(1.1 * seconds_needed + (0 if arrival_option else interval))))
     model = load_options.build_load_model(arrival_option, values) if seconds is None else build_model(seconds)
     if seconds is None:
         seconds = model.duration if isinstance(model, OpenModel) else model.requests * interval
     if repeat:
-        has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
-        extra = seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
-        model = _extend_until_stopped(model, repeat, extra, has_target=has_target)
+        extra = baseline + seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
+        model = _extend_until_stopped(model, repeat, extra, system)
+    else:  # the user may have fixed a length that leaves less room
+        baseline = max(0.0, min(baseline, seconds - after_injection))
     options = (*_iter_model_options(model), *_iter_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, OpenModel) else None
-    load = FaultLoad(values["threads"], values["pause"], seconds, options, pace, repeat)
-    counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
+    load = FaultLoad(values["threads"], values["pause"], seconds, options, pace, repeat, baseline)
     if not repeat:
+        counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
         _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
     if masked:
         active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
@@ -121,6 +122,19 @@ def plan_load(
             round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]), _TOO_FEW_MASKED
         )
     return list(faults), load
+
+
+def _size_baseline(masked: Sequence[Requirement], system: System | None, rate: float) -> float:
+    """Return the seconds in which `masked` learns the suite's usual answers. Another system has no such answers."""
+    if not masked or system is not None:
+        return 0.0
+    return min(_LONGEST_HOLD, round(PLANNED_BASELINE / rate, 1))
+
+
+def _count_excluded_seconds(faults: Sequence[Fault], windows: Sequence[tuple[float, float]]) -> float:
+    """Return the seconds of a load that its verdict leaves out."""
+    excused = max((end - start for start, end in _list_excused_windows(faults, FaultLoad())), default=0.0)
+    return excused + sum(end - start for start, end in windows)
 
 
 def _choose_seconds(ctx: click.Context, arrival_option: str, length: str) -> float | None:
@@ -182,11 +196,12 @@ def _select_repeatable(faults: Sequence[Fault], arrival_option: str, *, stock: b
 
 
 def _extend_until_stopped(
-    model: ClosedModel | OpenModel, repeat: RepeatPlan, extra: float, *, has_target: bool
+    model: ClosedModel | OpenModel, repeat: RepeatPlan, extra: float, system: System | None
 ) -> ClosedModel | OpenModel:
     """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
     if isinstance(model, ClosedModel):
         return replace(model, requests=_MOST_REQUESTS)
+    has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
     times = choose_timing(repeat, _LONG_INTERVAL if has_target else None)
     longest = repeat.times * (4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy + extra
     return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))

@@ -19,7 +19,7 @@ from comun.http.client import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _, get_text
 from comun.ledger_format import LEDGER
-from comun.messages import QUEUES, Role
+from comun.messages import QUEUES, Role, Status
 from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
 from comun.store.entries import DECODE_ERRORS
@@ -27,6 +27,7 @@ from comun.store.outbox import Outbox
 from comun.store.role_errors import RoleError
 from comun.text import clean
 from experimento.reconciliation import verify
+from experimento.reconciliation.told_answers import apply_told_answers, read_stored_statuses
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event, EventKind
 from experimento.runs.models import Reconciliation
@@ -38,6 +39,8 @@ from experimento.system.evidence.delivery import MonitorResults, WorkerWatch, wa
 from experimento.system.evidence.monitor_api import MonitorApi, MonitorState
 from experimento.system.file.schema import Put
 from experimento.system.suite_address import get_host_and_port, is_local_url, is_own_suite
+
+_MOST_ASKED = 3_000  # results that are read over HTTP, one request each
 
 
 class SuiteNotLocal(SuiteError):
@@ -93,6 +96,7 @@ class SuiteEvidence:
         reconciliation = run_folder.add_repeated_ids(verify.reconcile_run(suite, ids), ids)
         ledger_trails = trails.read_ledger_trails(suite.logs_dir, ids)
         run_folder.add_later_ends(reconciliation, ledger_trails)
+        apply_told_answers(reconciliation, ledger_trails, self._read_told_statuses(suite, list(ledger_trails)))
         trails.write_trails(folder, ledger_trails)
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {"interrupted": interrupted, "deadline": watch.deadline, **self._describe_receptor()}
@@ -153,6 +157,21 @@ class SuiteEvidence:
             return "monitor", [event for event in events if start <= event.at <= end]
         except (HttpError, *DECODE_ERRORS):
             return None, []
+
+    def _read_told_statuses(self, suite: Running, ids: Sequence[str]) -> dict[str, Status]:
+        """Return what `GET /status/<id>` says of the checks whose result can still be read.
+
+        The shipped route repeats what is stored. An edited one may say anything, so it is asked too.
+        """
+        statuses = read_stored_statuses(store.connect(suite.store), ids)
+        if not any(name.startswith("monitor/") for name in list_edited_files()):
+            return statuses
+        step = 1 + len(ids) // _MOST_ASKED
+        with suppress(HttpError):
+            for check_id, trail in self.api.read_checks(ids[::step]).items():
+                if trail is not None and trail.status is not None:
+                    statuses[check_id] = Status(trail.status)
+        return statuses
 
     def _find_deadline(self) -> float:
         """Return the CHECK_DEADLINE that this terminal sets, or else that of the running suite."""

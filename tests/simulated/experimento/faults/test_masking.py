@@ -1,8 +1,10 @@
 """Masking on synthetic runs of 50 requests a second, whose failures are known. Times in the tables are seconds."""
 
 import random
+import re
 from dataclasses import replace
 from functools import partial
+from math import comb
 
 import numpy as np
 import pytest
@@ -13,11 +15,12 @@ from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import LiveRequests
 from experimento.faults.outcome import measure_result
 from experimento.faults.runner import FaultRun
-from experimento.judgement.masking import adds_too_many, compare_unavailable_answers
+from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.measures import measure_run
 from experimento.reports.detection import list_measured_rows
 from experimento.runs import records
 from experimento.runs.events import Event, EventKind
+from experimento.stats.intervals import ShareSample, rise_p_value
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
 
@@ -193,13 +196,13 @@ def play(run, *texts):
     return FaultRun(fault, run, measure_result(fault, run, injected, undone, unknown=None, steady=True))
 
 
-def answered(*, usual=0.9, during=None, seed=1, fault="receptor-down", size=3_000, rate=100, **plan):
-    """Return a run of the suite with a fault from second 10 to 15. The receptor's availability then is `during`."""
+def answered(*, usual=0.9, during=None, seed=1, fault="receptor-down", size=3_000, rate=100, span=(10, 15), **plan):
+    """Return a run of the suite with a fault from second 10 to 15. In `span`, the availability is `during`."""
     run = make_run(size, seed=seed, gap=1_000_000 // rate, available=usual, **plan)
     rng = random.Random(seed)
     trails = dict(run.trails)
     for record in run.records:
-        if during is not None and at(10) <= record.intended < at(15):
+        if during is not None and at(span[0]) <= record.intended < at(span[1]):
             trails[record.id] = trails[record.id]._replace(status=Status(rng.random() < during))
     events = [Event(EventKind.INJECTED, fault, at(10)), Event(EventKind.UNDONE, fault, at(15))]
     injection = {"injected": at(10), "undoing": at(15)}
@@ -220,6 +223,15 @@ def test_a_constant_rate_is_drawn_flat(size):
         ({"usual": 1.0, "during": 0.9}, 99, "not_met"),
         ({"usual": 0.972, "during": 0.81, "fault": "callcenter-kill"}, 99, "not_met"),  # two voters of three are left
         ({"during": 0.5}, 50, "met"),  # the requirement allows that many
+        ({"during": 0.8}, 90, "inconclusive"),  # a real rise, which may be within the allowance
+        ({"during": 0.0, "span": (10, 25)}, 99, "not_met"),  # a circuit stays open
+        ({"during": 0.0, "span": (15, 18)}, 99, "not_met"),  # it opens only as the fault ends
+        ({"usual": 0.97, "during": 0.84, "span": (10, 30)}, 99, "not_met"),  # a voter does not come back
+        ({"during": 0.0, "span": (0, 30)}, 99, "inconclusive"),  # the circuit was open all along
+        ({"during": 0.0, "span": (4, 15)}, 99, "inconclusive"),  # or since before the fault
+        ({"rate": 30, "size": 900}, 95, "inconclusive"),  # 300 answers are too short a baseline,
+        ({"rate": 30, "size": 900, "during": 0.0}, 95, "not_met"),  # except to refute,
+        ({"rate": 30, "size": 900, "usual": 1.0}, 95, "met"),  # or if no answer is bad
         ({"during": 0.9}, 99, "met"),  # the usual 10 % is not the fault's
         ({"usual": 0.99, "during": 1.0}, 99, "met"),
         ({"during": 0.0, "fault": "platform-kill", "receptor_has_outages": True}, 99, "met"),  # its own outage
@@ -234,18 +246,53 @@ def test_answers_that_the_fault_makes_unavailable_are_not_masked(options, target
 def test_the_report_shows_the_unavailable_answers_of_each_phase():
     fault_run = play(answered(usual=1.0, during=0.0))
     text = " ".join(report.render_markdown([fault_run]).split())
-    assert "el 100 % de las respuestas fue «No disponible :(»; fuera de él, el 0 %" in text.replace("\\", "")
+    assert "el 100 % de las respuestas fue «No disponible :(», frente al 0 % de antes" in text.replace("\\", "")
     assert "| receptor-down | 0 % | 100 % | 0 % |" in text
     assert report.list_detection_lines(fault_run)[0].split()[:3] == ["Enmascaramiento:", "0", "%"]
 
 
-@pytest.mark.parametrize("usual", [0.5, 0.9])
-def test_a_fault_that_changes_no_answer_is_blamed_in_at_most_one_of_a_thousand_runs(usual):
-    run = answered(size=1_000, rate=40, fault="platform-kill")
+def count_simulated_passes(usual, during, runs):
+    """Draw 700 answers before the fault, 500 during it and 300 after it."""
+    run = answered(size=1_800, fault="platform-kill")
+    run = replace(run, records=run.records[300:])
     measures = measure_run(run)
-    draws = np.random.default_rng(7).random((1_000, 1_000)) < usual
-    comparisons = (compare_unavailable_answers(run, replace(measures, available=available)) for available in draws)
-    assert sum(adds_too_many(comparison, 0.999) for comparison in comparisons) <= 1
+    availability = np.repeat([usual, during, usual], [700, 500, 300])
+    rng = np.random.default_rng(7)
+    draws = (replace(measures, available=rng.random(1_500) < availability) for _run in range(runs))
+    comparisons = (compare_answers(run, draw) for draw in draws)
+    return sum(not shares["has_risen"] and not doubt for shares, doubt in comparisons)
+
+
+@pytest.mark.parametrize("runs", [1_000, pytest.param(20_000, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("usual", [0.5, 0.9])
+def test_a_fault_that_changes_no_answer_is_blamed_in_at_most_one_of_a_thousand_runs(usual, runs):
+    assert count_simulated_passes(usual, usual, runs) >= 0.999 * runs
+
+
+@pytest.mark.parametrize("runs", [300, pytest.param(20_000, marks=pytest.mark.slow)])
+def test_a_rise_from_a_tenth_to_a_fifth_passes_in_at_most_one_of_ten_runs(runs):
+    assert count_simulated_passes(0.9, 0.8, runs) <= runs / 10
+
+
+def test_the_test_of_a_rise_is_fishers():
+    for before, after in np.random.default_rng(3).integers(0, 41, (30, 2)).tolist():
+        cases = before + after
+        expected = sum(comb(40, k) * comb(60, cases - k) for k in range(after, min(40, cases) + 1)) / comb(100, cases)
+        assert rise_p_value(ShareSample(before, 60), ShareSample(after, 40)) == pytest.approx(expected)
+
+
+def test_a_pass_gives_both_shares_and_the_rise_that_it_cannot_exclude():
+    text = " ".join(report.render_markdown([play(answered())]).split())
+    assert re.search(r"frente al [\d,]+ % de antes\. La muestra no excluye una subida de hasta [\d,]+ puntos", text)
+    assert "demuestra que" not in text
+
+
+@pytest.mark.parametrize(("available", "verdict"), [(0.9, "inconclusive"), (0.999, "met")])
+def test_dropping_the_bad_answers_does_not_meet_reported(available, verdict):
+    run = make_run(2_000, available=available)
+    trails = {key: trail._replace(status=trail.status or Status.UNANSWERED) for key, trail in run.trails.items()}
+    (item,) = judged(replace(run, trails=trails, reconciliation=reconcile(trails)), "reported>=99%")["requirements"]
+    assert (item["verdict"], item["observed"]) == (verdict, 1)
 
 
 def test_brief_errors_pass_a_share_but_are_counted_by_repetition_and_fail_a_count():

@@ -1,0 +1,168 @@
+"""Find out whether a fault added `No disponible` answers. Such a request is served, but its client notices the fault.
+
+The receptor gives some of those answers anyway. So their share under the fault is compared with the *baseline*: the
+answers that arrived before the first injection. `judging.py` applies the result to the requirement `masked`.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from comun.i18n.figures import count, percent
+from comun.i18n.language import _
+from comun.messages import Status
+from experimento.judgement.masking import list_active_faults, select_requests
+from experimento.judgement.measures import Measures
+from experimento.judgement.models import UnavailableAnswers
+from experimento.runs.events import EventKind
+from experimento.runs.latency import END_TO_END
+from experimento.runs.run_folder import Run
+from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, ShareSample, bound_rise, rise_p_value
+from experimento.stats.verdict import estimate_rate
+
+# With this many answers, a rise from 10 % to 20 % over 500 requests is seen in nine runs of ten.
+SHORTEST_BASELINE = 600
+PLANNED_BASELINE = 720  # a load may be slower than planned
+# Together, these blame a fault that changes no answer in less than one run of 1,000.
+_ALPHA = 0.0007
+_AFTERMATH_ALPHA = 0.0001
+_FAULTS_OF_ANSWERS = ("receptor-down", "receptor-hanging", "receptor-malformed")
+
+
+class AnswerComparison(NamedTuple):
+    """What a run shows about the answers under its faults."""
+
+    shares: UnavailableAnswers | None  # None if either side has no answer
+    doubt: str = ""  # why a rise could have gone unseen
+
+
+class _Baseline(NamedTuple):
+    unavailable: Flags
+    effect: float  # answers that are worth one independent answer; above 1 if the receptor fails in streaks
+
+    def weigh(self, unavailable: Flags) -> ShareSample:
+        return ShareSample(int(unavailable.sum()) / self.effect, len(unavailable) / self.effect)
+
+    def compute_p_value(self, unavailable: Flags) -> float:
+        return rise_p_value(self.weigh(self.unavailable), self.weigh(unavailable))
+
+
+def compare_answers(run: Run, measures: Measures) -> AnswerComparison | None:
+    """Compare the share of `No disponible` under the faults with the baseline's.
+
+    Returns None if that would say nothing about the fault, as for a system without the suite's receptor.
+    """
+    if not _are_answers_comparable(run):
+        return None
+    is_during = select_requests(run, measures).during
+    is_before = _flag_answered_before_faults(run, measures) & ~is_during
+    is_timely = measures.served & measures.answered  # any other request counts against `masked` anyway
+    before = ~measures.available[is_timely & is_before]
+    during = ~measures.available[is_timely & is_during]
+    if not len(during):
+        return None
+    later = _sort_by_time_since_fault(measures, is_timely & ~is_before & ~is_during, is_during)
+    if run.plan.get("receptor_has_outages"):  # a later outage may be its own
+        later = later[:0]
+
+    baseline = _Baseline(before, estimate_rate(~before).effect)
+    has_unavailable = during.any() or later.any()
+    doubt = _explain_weak_baseline(baseline, len(during)) if has_unavailable else ""
+    if not len(before):
+        return AnswerComparison(None, doubt)
+    return AnswerComparison(_measure_worst_rise(baseline, during, later), doubt)
+
+
+def discount_added_answers(served_share: float, shares: UnavailableAnswers) -> float:
+    """Return the share that noticed nothing: 50 % if all are served, but `No disponible` rises from 10 % to 60 %."""
+    added_share = max(0.0, shares["during"] - shares["usual"])
+    return served_share * (1 - added_share)
+
+
+def _are_answers_comparable(run: Run) -> bool:
+    if "experiment" in run.plan or not run.reconciled:
+        return False
+    if not run.plan.get("receptor_has_outages"):
+        return True
+    # `outages` and `schedule` go down by themselves, which may happen just while the platform is killed.
+    injected = {event.name for event in run.events if event.kind is EventKind.INJECTED}
+    return not injected.isdisjoint(_FAULTS_OF_ANSWERS)
+
+
+def _flag_answered_before_faults(run: Run, measures: Measures) -> Flags:
+    first_injection = min((fault.started for fault in list_active_faults(run)), default=0)
+    answer_times = np.fmax(measures.done, measures.intended + measures.stages[END_TO_END])
+    return np.asarray(answer_times < first_injection)
+
+
+def _sort_by_time_since_fault(measures: Measures, selection: Flags, is_during: Flags) -> Flags:
+    """Return whether each selected answer was `No disponible`, those that followed a fault most closely first."""
+    first_during = measures.intended[is_during][0]
+    latest_during = np.maximum.accumulate(np.where(is_during, measures.intended, first_during))
+    time_since_fault = (measures.intended - latest_during)[selection]
+    return ~measures.available[selection][np.argsort(time_since_fault, kind="stable")]
+
+
+def _measure_worst_rise(baseline: _Baseline, during: Flags, later: Flags) -> UnavailableAnswers:
+    """Return the rise during the faults, or together with their aftermath if that is no lower.
+
+    A circuit breaker stays open for 10 s after a fault of 5 s, so all 15 s count. But a long, mild aftermath must not
+    dilute the fault.
+    """
+    rise = _measure_rise(baseline, during)
+    aftermath = _find_aftermath(baseline, later)
+    if not len(aftermath):
+        return rise
+    if aftermath.mean() >= during.mean():
+        rise = _measure_rise(baseline, np.concatenate((during, aftermath)))
+        rise["aftermath"] = len(aftermath)
+    rise["has_risen"] = True
+    return rise
+
+
+def _find_aftermath(baseline: _Baseline, later: Flags) -> Flags:
+    """Return the first of the later answers, up to the end of a rise among them; none if chance explains it."""
+    if not len(later):
+        return later
+    excess = np.cumsum(later - baseline.unavailable.mean())
+    standard_scores = excess / np.sqrt(np.arange(1, len(later) + 1))
+    aftermath = later[: int(standard_scores.argmax()) + 1]
+    alpha = _AFTERMATH_ALPHA / len(later)  # it could have ended at any of them (Bonferroni)
+    return aftermath if baseline.compute_p_value(aftermath) <= alpha else later[:0]
+
+
+def _measure_rise(baseline: _Baseline, unavailable: Flags) -> UnavailableAnswers:
+    has_risen = baseline.compute_p_value(unavailable) <= _ALPHA
+    bounds = bound_rise(baseline.weigh(baseline.unavailable), baseline.weigh(unavailable), _ALPHA)
+    return {
+        "during": float(unavailable.mean()),
+        "usual": float(baseline.unavailable.mean()),
+        "added": max(0.0, bounds.low) if has_risen else 0.0,
+        "most_added": max(0.0, bounds.high),
+        "has_risen": has_risen,
+        "baseline": len(baseline.unavailable),
+    }
+
+
+def _explain_weak_baseline(baseline: _Baseline, answers_during: int) -> str:
+    """Return why this baseline could hide a rise; "" if it is good enough."""
+    status = _(Status.UNAVAILABLE.text)
+    size = len(baseline.unavailable)
+    if size < SHORTEST_BASELINE:
+        return _(
+            "respuestas antes del fallo: {n}, y hacen falta {needed} para ver si «{status}» aumenta; alargue la carga",
+            n=count(size),
+            needed=count(SHORTEST_BASELINE),
+            status=status,
+        )
+    # An earlier test may have left a circuit open, for all of the baseline or for a part of it.
+    is_one_streak = size / baseline.effect < MIN_EFFECTIVE_SIZE
+    would_miss_outage = baseline.compute_p_value(np.ones(answers_during, bool)) > _ALPHA
+    if is_one_streak or would_miss_outage:
+        return _(
+            "antes del fallo ya había rachas largas de «{status}» (el {share}), que ocultarían su efecto; espere a que "
+            "el receptor se recupere, o alargue la carga",
+            status=status,
+            share=percent(float(baseline.unavailable.mean())),
+        )
+    return ""
