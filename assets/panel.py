@@ -62,14 +62,11 @@ def with_targets(pictures: Camera, folder: Path) -> None:
 
 
 def _capture_targets(pictures: Camera, running: Suite) -> None:
-    shots = [(f"panel_targets{suffix}", language, WIDTH, "light") for language, suffix in SUFFIXES.items()]
-    for name, language, width, scheme in (
-        *shots,
-        ("panel_dark", "es", WIDTH, "dark"),
-        ("panel_mobile", "es", 375, "light"),
-    ):
-        with pictures.page(f"{running.url}/?lang={language}", width=width, height=1_700, scheme=scheme) as page:
+    for language, suffix in SUFFIXES.items():
+        with pictures.page(f"{running.url}/?lang={language}", width=WIDTH, height=1_700) as page:
             page.locator("#reliability").wait_for()
             page.locator("#last-run-note").wait_for()
             bottom = page.locator(".lists").evaluate("lists => lists.getBoundingClientRect().top")
-            page.screenshot(path=picture(name), clip={"x": 0, "y": 0, "width": width, "height": bottom})
+            page.screenshot(
+                path=picture(f"panel_targets{suffix}"), clip={"x": 0, "y": 0, "width": WIDTH, "height": bottom}
+            )

@@ -285,14 +285,16 @@ def explain_assumption(item: RequirementResult) -> str:
         return ""
     if not item["groups_time"]:
         return ngettext(
-            "No descarta cortes poco frecuentes de más de una petición.",
-            "No descarta cortes poco frecuentes de más de {n} peticiones seguidas.",
+            "Supone que nunca fallan dos peticiones seguidas: una caída rara pudo no coincidir con la prueba.",
+            "Supone que nunca fallan más de {n} peticiones seguidas: una caída rara pudo no coincidir con la prueba.",
             requests,
             n=count(requests),
         )
     return ngettext(
-        "No descarta cortes poco frecuentes de más de una petición, o de más de {time}.",
-        "No descarta cortes poco frecuentes de más de {n} peticiones seguidas, o de más de {time}.",
+        "Supone que nunca fallan dos peticiones seguidas: una caída rara, de más de {time}, pudo no coincidir con "
+        "la prueba.",
+        "Supone que nunca fallan más de {n} peticiones seguidas: una caída rara, de más de {time}, pudo no "
+        "coincidir con la prueba.",
         requests,
         n=count(requests),
         time=duration(item["groups_time"]),
@@ -403,9 +405,8 @@ def _format_observed(item: RequirementResult) -> str:
 def explain_plain_failure(spent: float) -> str:
     """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
     return _(
-        "gastó {n} veces su presupuesto de errores, y con {least} o más no cumple aunque los fallos lleguen juntos",
+        "hubo {n} veces los fallos que permite el requisito, demasiados para ser mala suerte",
         n=count(int(spent)),
-        least=PLAIN_FAILURE,
     )
 
 
@@ -454,7 +455,7 @@ def describe_time_verdict(proven: TimeAvailability) -> str:
         if proven.get("wide"):
             return _("el {share} del tiempo: {verdict} en esta ejecución, por un margen amplio", **values)
         return _(
-            "el {share} del tiempo: {verdict}, porque gastó al menos {least} veces su presupuesto de errores",
+            "el {share} del tiempo: {verdict}, porque estuvo caído al menos {least} veces lo permitido",
             least=PLAIN_FAILURE,
             **values,
         )

@@ -54,6 +54,15 @@ def test_an_unavailable_target_comes_first_with_its_cause_and_incidents(stub: Pa
     assert not page.evaluate(HAS_BAND)
 
 
+def test_a_streak_that_ended_unseen_has_no_time_of_detection_and_is_no_fault(stub: PanelStub, visit: Visit) -> None:
+    now = time.time()
+    stub.incidents = [make_incident("orders", now - 200, 0.05, Cause(Code.SIMULATED))]
+    stub.watch(make_target("orders", now))
+    incident = visit.open(stub.url).locator("#incidents tr").first
+    expect(incident.locator('[data-fill="detected"]')).to_have_text("No a tiempo")
+    expect(incident.locator('[data-fill="cause"]')).to_have_text("racha de «No disponible» del receptor simulado")
+
+
 def test_failing_stale_and_new_targets_are_not_shown_as_healthy(stub: PanelStub, visit: Visit) -> None:
     now = time.time()
     failing = make_target("failing", now, failing=2, cause=Cause(Code.REFUSED), recent="1100")

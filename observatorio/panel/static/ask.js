@@ -1,6 +1,6 @@
 // Sends a single check, and animates the path of the one that the page's main button sends.
 
-import { $, LANGUAGE, WORDS, _, at, count, get, lasting, mark, write } from './common.js';
+import { $, _, at, count, describeCause, get, LANGUAGE, lasting, mark, WORDS, write } from './common.js';
 import { DEFAULT } from './target_labels.js';
 import { HOPS, legs, openTrail } from './trail.js';
 
@@ -62,7 +62,7 @@ function whyRefused(response, { detail, title }) {
 export function describeAnswer({ status, hops, cause }) {
   const total = legs(hops).reduce((sum, ms) => sum + ms, 0);
   const answer = total ? _('{status} en {time}', { status: WORDS[status], time: lasting(total) }) : WORDS[status];
-  return cause ? `${answer} · ${cause.text}` : answer;
+  return cause ? `${answer} · ${describeCause(cause)}` : answer;
 }
 
 async function follow(check) {

@@ -1,6 +1,6 @@
 // The latest checks and log lines. Each list pauses while it is hovered or focused.
 
-import { $, WORDS, _, lasting, logLine, make, moment, reconcile, serverNow, write } from './common.js';
+import { $, _, describeCause, lasting, logLine, make, moment, reconcile, serverNow, WORDS, write } from './common.js';
 import { legs, openTrail } from './trail.js';
 
 const beingRead = (list) => list.matches(':hover, :has(:focus-visible)'); // a tap leaves the focus behind
@@ -22,7 +22,7 @@ function checkRow(check) {
   for (const ms of legs(check.hops)) bar.append(make('i')), bar.lastChild.style.setProperty('--share', ms);
   const status = make('td', {}, make('span', { class: 'mark word', 'data-status': check.status }, WORDS[check.status]));
   if (check.late) status.append(' ', make('small', {}, _('con retraso')));
-  if (check.cause) status.append(' ', make('small', { class: 'outside' }, check.cause.text));
+  if (check.cause) status.append(' ', make('small', { class: 'outside' }, describeCause(check.cause)));
   return make('tr', {}, make('td', {}, open), status,
     make('td', { class: 'trail-column' }, bar), make('td', { class: 'number' }, lasting(check.total_ms)));
 }

@@ -144,3 +144,8 @@ export async function get(path, options = {}) {
     return [{ ok: false }, { detail: _('El monitor no responde.') }];
   }
 }
+
+/** Return a cause's text. The API's "fallo simulado" would suggest that somebody had injected a fault. */
+export function describeCause(cause) {
+  return cause?.code === 'simulated' ? _('respuesta del receptor simulado') : cause?.text;
+}

@@ -35,14 +35,27 @@ function makeRow({ target }) {
 function updateRow(row, { status, cause, first_failure: first, detected, recovered, removed, unobserved }, isOutdated) {
   const part = (name) => row.querySelector(`[data-fill="${name}"]`);
   const now = serverNow();
-  mark(part('cause'), status, cause?.text ?? (status === 'unanswered' ? WORDS.unanswered : _('causa no registrada')));
+  mark(part('cause'), status, nameCause(status, cause));
   write(part('first'), precisely(first, now));
-  write(part('detected'), detected == null ? _('no consta') : precisely(detected, now));
-  write(part('delay'), detected == null ? '' : _('tras {time}', { time: seconds(detected - first) }));
+  const [detection, delay] = describeDetection({ first, detected, recovered }, now);
+  write(part('detected'), detection);
+  write(part('delay'), delay);
   const [end, note] = describeEnd({ first, recovered, removed }, isOutdated, now);
   write(part('recovered'), end);
   write(part('duration'), unobserved ? `${note} · ${_('{time} sin vigilar', { time: seconds(unobserved) })}` : note);
   row.classList.toggle('is-open', recovered == null && !isOutdated);
+}
+
+function nameCause(status, cause) {
+  if (cause?.code === 'simulated') return _('racha de «No disponible» del receptor simulado');
+  return cause?.text ?? (status === 'unanswered' ? WORDS.unanswered : _('causa no registrada'));
+}
+
+/** Return the text of the column "Detected", and its note. A streak can end before the monitor has read its answers. */
+function describeDetection({ first, detected, recovered }, now) {
+  if (detected == null) return [_('no consta'), ''];
+  if (recovered != null && recovered < detected) return [_('No a tiempo'), _('terminó antes de que el monitor lo viera')];
+  return [precisely(detected, now), _('tras {time}', { time: seconds(detected - first) })];
 }
 
 /** Return the text of the column "Recovered", and its note. */

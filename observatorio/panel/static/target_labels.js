@@ -1,6 +1,6 @@
 // The name, address, state and recent answers of a target, as the list and the detail show them.
 
-import { WORDS, _, ago, count, lasting, make, moment, reconcile, serverNow, share } from './common.js';
+import { _, ago, count, describeCause, lasting, make, moment, reconcile, serverNow, share, WORDS } from './common.js';
 
 export const DEFAULT = 'default'; // the call center's name in the API
 const PLAIN_SIMULATION = /^bernoulli\?p=[\d.]+(&seed=\d+)?$/;
@@ -70,7 +70,7 @@ export function explain(target, state) {
     if (target.default) parts.push(_('pulse «Consultar estado»'));
     else parts.push(target.period ? _('esperando su primera llamada') : _('esperando la primera respuesta'));
   }
-  let cause = (status === 'unavailable' || isFailing ? target.cause?.text : '') ?? '';
+  let cause = (status === 'unavailable' || isFailing ? describeCause(target.cause) : '') ?? '';
   if (cause && status === 'available') cause = _('pero la última consulta falló: {cause}', { cause });
   return [cause, parts.join(' · ')];
 }
@@ -79,7 +79,7 @@ function describeLastState({ checked, state, cause }, now) {
   const parts = [checked && _('última respuesta {ago}', { ago: ago(checked, now) })];
   if (state === 'up') parts.push(_('entonces estaba disponible'));
   if (state === 'down') parts.push(_('entonces no estaba disponible'));
-  return [...parts, cause && state !== 'up' && cause.text].filter(Boolean).join(' · ');
+  return [...parts, cause && state !== 'up' && describeCause(cause)].filter(Boolean).join(' · ');
 }
 
 /** Draw one bar per recent answer, the newest on the right. A failure is a shorter bar of another colour. */

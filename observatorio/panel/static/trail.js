@@ -1,6 +1,6 @@
 // Shows the hops of one check as a sequence diagram, a table and its lines of logs.txt.
 
-import { $, _, exactly, lasting, logLine, make, mark, write } from './common.js';
+import { $, _, describeCause, exactly, lasting, logLine, make, mark, write } from './common.js';
 import { DEFAULT, nameOf } from './target_labels.js';
 
 export const HOPS = [
@@ -18,7 +18,7 @@ export const legs = (hops) => hops.slice(1).flatMap((time, index) => (time && ho
 
 export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [] }) {
   write($('trail-target'), nameOf(target));
-  write($('trail-cause'), cause?.text ?? '');
+  write($('trail-cause'), describeCause(cause) ?? '');
   $('trail-lines').replaceChildren(...lines.map(logLine));
   write($('trail-id'), id);
   mark($('trail-status'), status);

@@ -143,7 +143,7 @@ def test_a_line_of_a_monitor_is_not_split_into_sentences():
 def test_a_clean_pass_opens_with_one_caveat_and_folds_the_rest():
     page = formats.render(judged(make_run(model="closed"), "service>=99%", "p95<1s"), "html")
     opening, _tag, folded = page.partition('class="verdict"')[2].partition("</details>")[0].partition("<details")
-    assert opening.count("No descarta") == folded.count("No descarta") == 1
+    assert opening.count("Supone que nunca") == folded.count("Supone que nunca") == 1
     assert "Aviso" not in opening
     assert folded.count("experimento load --rate") == 2
 

@@ -172,7 +172,7 @@ def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_rel
     assert max(len(line) for line in screen.splitlines() if " experimento load " not in line) <= 80
     verdict = " ".join(screen[screen.index("Veredicto: Cumple") :].split())
     assert "✓ service>=99%: cumple · observado: 100 % 1 000 de 1 000 servidas" in verdict
-    assert "No descarta cortes poco frecuentes de más de 2 peticiones seguidas" in verdict
+    assert "Supone que nunca fallan más de 2 peticiones seguidas" in verdict
     assert verdict.endswith("✓ lost==0: cumple · observado: 0 Ninguna, comprobado id por id.")
     assert "  ✓ service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10" in render_text(result)
 
