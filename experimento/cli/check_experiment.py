@@ -194,7 +194,7 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
     yield from _check_confirmations(system)
-    if system.tables.monitor is not None and not system.is_suite:
+    if system.tables.monitor is not None:
         from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
 
         passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))

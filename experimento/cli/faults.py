@@ -77,6 +77,14 @@ _services_option = localized.option(
     metavar=N_("ARCHIVO"),
     help=N_("Añadir a la suite temporal los servicios de este archivo TOML, cada uno con sus fallos."),
 )
+_recovers_option = localized.option(
+    "--recovers",
+    type=Seconds(0.1, 3_600),
+    help=N_(
+        "Plazo para recuperarse de cada fallo; por omisión, 5\u202fs, 10\u202fs para el broker, o el «recovers» de un "
+        "[[fault]]."
+    ),
+)
 
 
 @localized.group(
@@ -119,6 +127,7 @@ def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
         common_options.out,
         seconds,
         detection_options.repeat(),
+        _recovers_option,
         load_options(requests=None, duration=None, duration_help=duration_help, pause=pause),
     ):
         function = decorator(function)

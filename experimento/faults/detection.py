@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
@@ -40,6 +40,8 @@ from experimento.runs.run_folder import Run
 from experimento.stats.verdict import PLAIN_FAILURE
 from experimento.system.evidence.monitor_api import MonitorApi
 from experimento.system.file.fault_tables import COMPONENT, Monitor
+from experimento.system.reading import read_system
+from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock
 
 _GROWTH = 1.1  # of the records between two judgements, which keeps their total cost linear
@@ -151,6 +153,8 @@ def run_detection(
     Returns the times of the last injection and undo (microseconds). Raises SuiteError.
     """
     now = MonotonicClock().now
+    if repeat.monitor_file:
+        scope = replace(scope, system=read_system(Path(repeat.monitor_file), make_variable_lookup(scope.settings)))
     monitor = resolve_monitor(scope, fault)
     requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
@@ -293,8 +297,9 @@ def open_source(monitor: Monitor, scope: FaultScope) -> Source:
 
 
 def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool, str]:
-    """Read the monitor of another system for a moment. Return whether an experiment could start, and a message."""
-    faults = [fault for fault in list_faults(scope.system).values() if {"process", "component"} & set(fault.arguments)]
+    """Read the monitor of an experiment file for a moment. Return whether an experiment could start, and a message."""
+    other_system = None if scope.system and scope.system.is_suite else scope.system
+    faults = [fault for fault in list_faults(other_system).values() if {"process", "component"} & set(fault.arguments)]
     if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
     try:

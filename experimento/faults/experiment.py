@@ -39,7 +39,8 @@ class RepeatPlan:
     healthy: float = 0.0  # the least time in which false alarms are counted
     stops_early: bool = False  # once the remaining repetitions cannot change the verdict
     hold: float = 0.0  # the least time for which each fault stays active; `build_experiment` takes it from the fault
-    reads_incidents: bool = False  # the suite's file has `[monitor] target`, which applies to every fault
+    reads_incidents: bool = False  # the suite's file has a `[monitor]`, which applies to every fault
+    monitor_file: str = ""  # that file, if the monitor is the user's own; its table may have secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,7 @@ class FaultLoad:
     rate: float | None = None  # requests a second of an open model
     repeat: RepeatPlan | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
     baseline: float = 0.0  # the least seconds before the fault, in which `masked` learns the usual answers
+    recovers: float | None = None  # seconds of `--recovers`, which replace each fault's own limit
 
     @property
     def before(self) -> float:
@@ -95,10 +97,11 @@ def build_experiment(
         plan = asdict(replace(load.repeat, hold=fault.lasts))
         steps = [_make_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
+    limit = {"recovers": load.recovers} if load.recovers else {}
     return {
         "title": fault.name,
         "description": fault.title,
-        "configuration": {} if var_dir is None else target,
+        "configuration": limit if var_dir is None else {**target, **limit},
         "controls": [{"name": "experimento", "provider": {"type": "python", "module": ACTIONS}}],
         "runtime": {"rollbacks": {"strategy": "always"}},  # by default an interrupted experiment is not rolled back
         "steady-state-hypothesis": {

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from math import ceil
 from typing import Any, cast
 
 from comun.i18n.figures import THIN, count, decimal, percent
@@ -105,7 +106,7 @@ def list_column_titles(ranks: Sequence[str] = ()) -> list[str]:
     detection = [*(_("Detección, {rank}", rank=rank) for rank in ranks), _("Fallos no detectados"), _("Falsas alarmas")]
     return [
         *(_("Fallo"), _("Antes"), _("Durante"), _("Después")),
-        *(_("Aceptadas"), _("Perdidas"), _("Duplicadas"), _("Hechas sin saberlo el cliente")),
+        *(_("Aceptadas"), _("Perdidas"), _("Duplicadas"), _("Procesadas aunque el cliente vio un error")),
         *(_("Espera más larga de un cliente"), _("Recuperación"), *(detection if ranks else ()), _("Veredicto")),
     ]
 
@@ -431,6 +432,8 @@ def build_answer(
     elif code is Exit.MET and any(map(_is_unconfirmed, fault_runs)):
         step = _("Siguiente paso: compruebe que «inject» rompe el componente, antes de entregar faults.html.")
         blocks.append(Paragraph([*location, step]))
+    elif code is Exit.NOT_MET and all(map(_fails_only_by_recovery, deciding_runs)):
+        blocks.append(Paragraph([*location, _advise_on_recovery(deciding_runs)]))
     elif rerun and code is Exit.INCONCLUSIVE:
         step = _("Siguiente paso: repita la prueba con más peticiones.")
         if count_deciding_repetitions(fault_runs):
@@ -439,6 +442,28 @@ def build_answer(
     elif path or code is not Exit.MET:
         blocks.append(Paragraph([*location, _(_NEXT_STEPS[code])]))
     return Answer(_TONES[code], _name_verdict(fault_runs, code), blocks, label=_("Veredicto") + ": ")
+
+
+def _fails_only_by_recovery(fault_run: FaultRun) -> bool:
+    """Return whether a fault that is not met has no other reason than its time to recover."""
+    return _get_summary(fault_run).get("exit") != Exit.NOT_MET and "steady" not in fault_run.shortfalls
+
+
+def _advise_on_recovery(fault_runs: Sequence[FaultRun]) -> str:
+    """Name `--recovers`, with a limit that leaves the slowest recovery a margin."""
+    times = [_get_recovery(fault_run) for fault_run in fault_runs]
+    if None in times:
+        return _(
+            "Siguiente paso: averigüe por qué no se recuperó, que es lo único que decide el veredicto. Para darle más "
+            "tiempo, use --recovers."
+        )
+    slowest = max(time or 0 for time in times)
+    return _(
+        "Siguiente paso: solo el plazo de recuperación decide este veredicto; la más lenta tardó {time}. Si ese plazo "
+        "no es un requisito suyo, repita la orden con --recovers {seconds}s.",
+        time=format_duration(slowest),
+        seconds=ceil(2 * slowest / 1e6),
+    )
 
 
 def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:

@@ -57,6 +57,7 @@ class FaultScope:
     settings: Settings
     file: Path | None = None  # the experiment file that its load is run with
     system: System | None = None  # None: the processes that are supervised in VAR_DIR
+    recovers: float | None = None  # seconds that replace each fault's own limit
 
     @classmethod
     def of(cls, configuration: Mapping[str, Any] | None) -> Self:
@@ -64,7 +65,8 @@ class FaultScope:
         configuration = configuration or {}
         settings = Settings.load()
         settings = replace(settings, var_dir=Path(configuration.get("var_dir") or settings.var_dir).resolve())
-        return cls.of_file(settings, configuration.get("experiment", variable("EXPERIMENT")))
+        scope = cls.of_file(settings, configuration.get("experiment", variable("EXPERIMENT")))
+        return replace(scope, recovers=float(configuration.get("recovers", 0)) or None)
 
     @classmethod
     def of_file(cls, settings: Settings, path: str | None) -> Self:
@@ -92,14 +94,17 @@ class FaultScope:
         processes = [] if self.system else list_running_processes(self.settings)
         if (fault := list_faults(self.system, processes).get(name)) is None:
             raise SuiteError(describe_missing_fault(self.system, name))
-        return fault
+        return replace(fault, recovers=self.recovers or fault.recovers)
 
     def find_confirmation(self, fault: str) -> Confirmation | None:
         """Return what confirms a fault, if it is a `[[fault]]` table that has such a key."""
         if self.system is None:
             return None
         tables = [table for table in self.system.tables.fault if table.name == fault and table.confirm_key]
-        return Confirmation(tables[0], self.system.folder) if tables else None
+        if not tables:
+            return None
+        table = tables[0].model_copy(update={"recovers": self.recovers or tables[0].recovers})
+        return Confirmation(table, self.system.folder)
 
     def target(self, fault: str) -> "FaultTarget":
         """Return the target of a fault. Raises SuiteError."""
@@ -136,6 +141,12 @@ def describe_missing_fault(system: System | None, name: str) -> str:
         return _(
             "«{name}» necesita un PID de esta máquina, y ese [[process]] se maneja con órdenes. Escríbalo como un "
             "[[fault]], por ejemplo con «docker compose pause» y «unpause».",
+            name=name,
+        )
+    if system and system.tables.monitor and name in build_suite_faults(()):
+        return _(
+            "«{name}» es un fallo de la suite, y el archivo describe otro sistema. Para medir su monitor con ese "
+            "fallo, deje en el archivo solo la tabla [monitor], y añada --here.",
             name=name,
         )
     if system and system.tables.fault:

@@ -31,6 +31,9 @@ if TYPE_CHECKING:
 
 _DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 
+SUITE_FILE = Path(__file__).with_name("callcenter.toml")
+_KEYS_BESIDE_SUITE = {"version", "name", "env_file", "monitor", "load", "require"}  # they describe no other system
+
 
 @dataclass(frozen=True, slots=True)
 class System:
@@ -161,6 +164,9 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
     """Validate the text of an experiment file that is, or will be, at `path`. Raises ConfigurationError."""
     file = _ExperimentFile(text, path, variable)
     formats.check_version(path, file.data.get("version"), 1)
+    is_monitor_of_suite = "monitor" in file.data and file.data.keys() <= _KEYS_BESIDE_SUITE
+    if is_monitor_of_suite:
+        file.data = toml_reader.parse(toml_reader.read(SUITE_FILE), SUITE_FILE) | file.data
     if isinstance(app := file.data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
     if isinstance(name := file.expand("env_file"), str) and name:

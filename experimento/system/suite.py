@@ -1,7 +1,6 @@
 """The suite's own call center as a system under test: its experiment file and its address."""
 
 from collections.abc import Callable
-from pathlib import Path
 from urllib.parse import SplitResult, urlsplit, urlunsplit
 
 from comun.config import addresses
@@ -10,10 +9,10 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from experimento.supervision import external_workers as found
 from experimento.supervision import running
-from experimento.system.reading import System, read_system
+from experimento.system.reading import SUITE_FILE, System, read_system
 from experimento.system.suite_address import is_own_suite as is_own_suite  # noqa: PLC0414 a public name of this module
 
-OWN = Path(__file__).with_name("callcenter.toml")
+OWN = SUITE_FILE
 
 
 def load_suite_system(settings: Settings, url: str | None = None) -> System:

@@ -51,8 +51,9 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         raise click.UsageError(describe_missing_monitor(system.file))
     reads_incidents = system is None and monitor is not None
     monitor = monitor or Monitor(target=CALL_CENTER)
-    if system is None and monitor.target != CALL_CENTER:
-        raise click.UsageError(_('En un archivo de la propia suite, [monitor] solo admite target = "default".'))
+    is_users_monitor = system is None and monitor.target != CALL_CENTER
+    if is_users_monitor:
+        _require_watched_suite(ctx)
     needed = max(
         (count_flawless_needed(requirement.share) for requirement in of_monitor if requirement.share < 1), default=1
     )
@@ -94,4 +95,16 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         healthy=healthy,
         stops_early=not explicit_times,
         reads_incidents=reads_incidents,
+        monitor_file=str(described.file.resolve()) if described and is_users_monitor else "",
     )
+
+
+def _require_watched_suite(ctx: click.Context) -> None:
+    """Raise UsageError if the faults would hit a temporary suite. A monitor of the running one would miss them all."""
+    hits_running_suite = ctx.params.get("here") or ctx.command.name == "show"
+    if not hits_running_suite and not ctx.params.get("services_file"):
+        message = _(
+            "Su [monitor] no vigila la suite temporal. Use «faults run» con --here o, si el monitor es un servicio, "
+            "con --services."
+        )
+        raise click.UsageError(message)

@@ -70,8 +70,8 @@ def plan_load(
             required = parse_requirements(_OF_REPEATED, with_fault=True)
     if required or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
-    if values["pause"] is None:
-        values["pause"] = STOCK_PAUSE if stock else OTHER_PAUSE if system else FaultLoad().pause
+    faults = [replace(fault, recovers=values.get("recovers") or fault.recovers) for fault in faults]
+    values["pause"] = _choose_pause(values["pause"], system, stock=stock)
     interval = max(values["pause"], _ANSWER)
     length = "duration" if arrival_option else "requests"
     seconds = _choose_seconds(ctx, arrival_option, length)
@@ -95,7 +95,7 @@ def plan_load(
     faults = [_set_hold_time(fault, required, system, repeat, 1.1 * to_mask / get_rate(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
     baseline = _size_baseline(masked, system, get_rate(sample))
-    after_injection = max(fault.lasts for fault in faults) + _AFTER
+    after_injection = max(fault.lasts for fault in faults) + max(_AFTER, values.get("recovers") or 0)
     if is_computed:
         needed = count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE)
         seconds_needed = needed / get_rate(sample) + _count_excluded_seconds(faults, windows)
@@ -112,7 +112,9 @@ def plan_load(
         baseline = max(0.0, min(baseline, seconds - after_injection))
     options = (*_iter_model_options(model), *_iter_judge_options(ctx, values, is_suite=system is None))
     pace = model.rate if isinstance(model, OpenModel) else None
-    load = FaultLoad(values["threads"], values["pause"], seconds, options, pace, repeat, baseline)
+    load = FaultLoad(
+        values["threads"], values["pause"], seconds, options, pace, repeat, baseline, values.get("recovers")
+    )
     if not repeat:
         counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
         _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
@@ -122,6 +124,14 @@ def plan_load(
             round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]), _TOO_FEW_MASKED
         )
     return list(faults), load
+
+
+def _choose_pause(given: float | None, system: System | None, *, stock: bool) -> float:
+    if given is not None:
+        return given
+    if stock:
+        return STOCK_PAUSE
+    return OTHER_PAUSE if system else FaultLoad().pause
 
 
 def _size_baseline(masked: Sequence[Requirement], system: System | None, rate: float) -> float:

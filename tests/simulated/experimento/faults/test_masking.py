@@ -309,3 +309,12 @@ def test_a_request_that_the_client_gave_up_decides_no_count_of_failures():
     run.records[7] = run.records[7]._replace(outcome=records.RequestOutcome.UNKNOWN, client_limit=True)
     assert judged(run, "failed==0")["verdict"] == "inconclusive"
     assert judged(make_run(100), "failed==0")["verdict"] == "met"
+
+
+@pytest.mark.parametrize(("requirement", "is_advised"), [("lost==0", True), ("reported>=99%", False)])
+def test_recovers_is_advised_only_where_a_slow_recovery_alone_decides(requirement, is_advised):
+    fault_run = play(answered(size=2_000), requirement)
+    slow = replace(fault_run, result=replace(fault_run.result, recovery=5_400_000))
+    assert slow.exit == 1
+    assert ("--recovers 11s" in report.render_markdown([slow])) == is_advised
+    assert (replace(slow, fault=replace(slow.fault, recovers=11)).exit == 0) == is_advised
