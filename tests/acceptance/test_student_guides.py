@@ -95,6 +95,21 @@ def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     page.run("replicas.py stop")
 
 
+@pytest.mark.page("faults", sections=["Example: your own monitor on the suite"])
+def test_a_students_monitor_is_timed_on_a_fault_of_the_suite(page: Page) -> None:
+    if not page.is_written:
+        page.replacements["--repeat 5"] = "--repeat 2 --rate 10 --recovers 60s"
+    page.save("my_monitor.py", "while True")
+    page.save("monitor.toml", "[monitor]")
+    page.start("experimento up", "Todo listo|Ready after").keep()
+    assert "--here" in page.project.run("python -m experimento faults run logs-kill --experiment monitor.toml").stderr
+    assert "✓ [monitor]" in page.project.run("python -m experimento check monitor.toml").stdout
+    page.run("faults run").keep(("^  (met|cumple)", "^$"), "^Veredicto|^Verdict")
+    (path,) = page.project.folder.glob("runs/*/faults.json")
+    detection = json.loads(path.read_text())["faults"][0]["detection"]
+    assert (detection["source"], detection["failures"]["seen"]) == ("command", detection["planned"])
+
+
 @pytest.mark.page("faults", sections=["Example: kill a worker under load"])
 def test_a_fault_of_the_suite_ends_with_its_verdict(page: Page) -> None:
     if not page.is_written:
@@ -126,7 +141,7 @@ def apply_tactic(page: Page, part: str) -> Iterator[None]:
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.page("extending", sections=["Add an availability tactic"])
+@pytest.mark.page("tactics")
 def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> None:
     ready = "Todo listo|Ready after"
     verdict = ("^[✓✕]", "^Veredicto|^Verdict")
