@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from comun import formats
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
-from comun.text import clean
+from comun.text import clean, clean_lines
 from experimento.exits import Exit
 from experimento.judgement.accounting import (
     account_for_checks,
@@ -64,7 +64,7 @@ from experimento.judgement.wording import explain_partly_read, explain_renewals,
 from experimento.runs.events import Event
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
-from experimento.runs.models import RunPlan
+from experimento.runs.models import Provenance, RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats, exact, lower_bounds, upper_bounds
@@ -258,7 +258,7 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, 
         ),
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
-        "made_with": _sanitise_json(plan.get("made_with") or {}),
+        "made_with": _sanitise_provenance(plan.get("made_with") or {}),
         "warnings": [
             *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
             *list_caveats(run.plan, accounting, partly_read),
@@ -308,10 +308,20 @@ def _explain_surplus_checks(surplus: int) -> str:
     )
 
 
+def _sanitise_provenance(made_with: Provenance) -> Provenance:
+    """Sanitise every string. Only a diff keeps its line breaks."""
+    sanitised: Provenance = _sanitise_json(made_with)
+    if edits := made_with.get("edits"):
+        sanitised["edits"] = [{"file": clean(edit["file"]), "diff": clean_lines(edit["diff"])} for edit in edits]
+    return sanitised
+
+
 def _sanitise_json(value: Any) -> Any:
     """Sanitise every string in a JSON value."""
     if isinstance(value, Mapping):
         return {clean(key): _sanitise_json(inner) for key, inner in value.items()}
+    if isinstance(value, list):
+        return [_sanitise_json(inner) for inner in value]
     return value if value is None or isinstance(value, int | float) else clean(value)
 
 

@@ -5,13 +5,20 @@ from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
 from comun.i18n.language import N_, _, ngettext
+from comun.text import clean, clean_lines
 from experimento.causes.findings import format_versions
 from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import format_setting
+from experimento.output.document import Block, Code, Document, Emphasis, Paragraph, Section, Styled, Untrusted
 from experimento.runs.models import ClockInfo, Machine, Provenance
 
 UNKNOWN = N_("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
 MODELS = {"closed": N_("modelo cerrado"), "open": N_("modelo abierto"), "locust": N_("modelo de Locust")}
+LOCATION_SETTINGS = {  # settings that locate a suite without changing its behaviour
+    *("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "BROKER_PORT"),
+    *("MONITOR_HOST", "MONITOR_HOSTS", "MONITOR_PORT", "MONITOR_TOKEN"),
+}
+_MINOR_SETTINGS = {*LOCATION_SETTINGS, "BROKER_URL", "STORE_URL", "LOG_FORMAT"}  # only the full list shows them
 _ARRIVALS = {"constant": N_("llegadas a ritmo constante"), "poisson": N_("llegadas de Poisson")}
 _LOAD: dict[str, Callable[[Any], str]] = {
     "model": lambda value: _(MODELS[value]) if value in MODELS else str(value),
@@ -27,6 +34,54 @@ _LOAD: dict[str, Callable[[Any], str]] = {
     "timeout": lambda value: _("espera máxima de {n}\u202fs", n=format_setting(value)),
     "url": lambda value: _("a {url}", url=value),
 }
+
+
+def describe_tested(made_with: Provenance) -> list[str]:
+    """Return short lines with the edited files, the services and the changed settings. They hold untrusted text."""
+    lines = []
+    if edits := made_with.get("edits"):
+        lines.append(_("Código editado: {files}", files=", ".join(edit["file"] for edit in edits)))
+    elif "code" in made_with:
+        lines.append(_("Código: el original de la suite"))
+    if services := made_with.get("services"):
+        lines.append(_("Procesos añadidos: {names}", names=", ".join(services)))
+    settings = made_with.get("settings", {})
+    if changed := [f"{name}={value}" for name, value in settings.items() if name not in _MINOR_SETTINGS]:
+        lines.append(_("Ajustes cambiados: {settings}", settings=", ".join(changed)))
+    return [*map(clean, lines), *list_code_warnings(made_with)]
+
+
+def list_code_warnings(made_with: Provenance) -> list[str]:
+    """Return why the run may not have tested the code that its author has saved."""
+    warnings = []
+    if names := made_with.get("unloaded_files"):
+        warnings.append(
+            _(
+                "Lo último que se guardó en {files} no estaba cargado en todos los procesos que lo usan: "
+                "reinicie la suite y repita la prueba",
+                files=clean(", ".join(names)),
+            )
+        )
+    if names := made_with.get("reloaded_files"):
+        warnings.append(
+            _(
+                "El código de {files} cambió durante la prueba, así que las cifras mezclan versiones: repítala",
+                files=clean(", ".join(names)),
+            )
+        )
+    return warnings
+
+
+def build_edit_section(made_with: Provenance) -> Document:
+    """Return a section with the diff of each edited file; nothing if there is none."""
+    blocks: list[Block] = []
+    for edit in made_with.get("edits", []):
+        blocks.append(Paragraph([Styled(Untrusted(edit["file"]), code=True)]))
+        if edit["diff"]:
+            blocks.append(Code(clean_lines(edit["diff"]), "diff"))
+        else:
+            blocks.append(Paragraph([_("No se tiene el original de este archivo para compararlo.")], Emphasis.NOTE))
+    return [Section(_("Cambios en el código"), blocks, anchor="edits")] if blocks else []
 
 
 def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:

@@ -32,6 +32,13 @@ class ClockInfo(TypedDict, total=False):
     resolution: Number | None  # seconds
 
 
+class Edit(TypedDict):
+    """A Python file that the suite ran, and that differs from the shipped one."""
+
+    file: Text  # relative to the project
+    diff: Text  # unified, masked and limited in size; empty if the original is unknown
+
+
 class Provenance(TypedDict, total=False):
     """The machine, code and settings of a run."""
 
@@ -43,6 +50,11 @@ class Provenance(TypedDict, total=False):
     versions: dict[str, Text | None]
     application: dict[Text, Text]  # versions in another application's workers; empty if they were not recorded
     settings: dict[str, Text]  # non-default values by environment variable; absent if unknown
+    code: Text  # digest of the suite's code that ran; absent for another system, or if unknown
+    edits: list[Edit]
+    unloaded_files: list[Text]  # some process runs another version of these than the saved one
+    reloaded_files: list[Text]  # their running version changed during the load; `edits` has the last one
+    services: dict[Text, Text]  # the masked command of each service and extra worker, by name
 
 
 class GeneratorHealth(TypedDict, total=False):
