@@ -12,6 +12,7 @@ from typing import Any
 from observatorio.watch.alerts.failures import FailureKind, classify_status
 
 TRIAL_INTERVAL = 1_800.0  # between the logins that try to cure a refusal which may have another cause
+SHORTEST_LOGIN_INTERVAL = 8.0  # while new tokens get 401 too
 
 
 class RenewalPolicy:
@@ -22,6 +23,7 @@ class RenewalPolicy:
         self._expiry = now + lifetime
         self._next_trial = -math.inf
         self._was_unauthorized = False
+        self._unauthorized_since = now
 
     def is_due(self, now: float) -> bool:
         return now >= self._expiry
@@ -44,8 +46,13 @@ class RenewalPolicy:
         is_revoked = is_unauthorized and not self._was_unauthorized  # after a second 401, a new token did not help
         self._was_unauthorized = is_unauthorized
         if is_revoked:
+            self._unauthorized_since = now
             self.expire()
             return True
+        if is_unauthorized:  # the server may mend, so log in again after about 9 s, 36 s, 144 s…
+            interval = max(SHORTEST_LOGIN_INTERVAL, 3 * (now - self._unauthorized_since))
+            self._expiry = min(self._expiry, now + interval)
+            return False
 
         # A service may refuse an old token with 400 or 403. But Matrix also answers 403 to a banned bot.
         is_refused = any(classify_status(status) is not FailureKind.TRANSIENT for status in statuses)

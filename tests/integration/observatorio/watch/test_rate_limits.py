@@ -2,12 +2,14 @@
 
 import time
 from email.utils import formatdate
+from types import SimpleNamespace
 
 import pytest
 import requests
 from apprise.plugins.base import NotifyBase
 
 from observatorio.watch.alerts.channels import deliver_with_retries
+from observatorio.watch.alerts.logins import RenewalPolicy
 from observatorio.watch.alerts.services import Service
 from tests.support.inboxes import Refusal, Sender, make_alert, serving_inboxes
 
@@ -116,12 +118,15 @@ def test_a_long_backlog_leaves_at_the_rate_that_the_service_allows(broker_url, i
         ("limited", 1),
         ("losing", 1),
         (Refusal(403), 2),  # a new login might have helped
-        (Refusal(401), 3),
+        (Refusal(401), 4),  # at growing intervals
     ],
 )
-def test_a_lasting_failure_does_not_use_up_the_logins(broker_url, inboxes, fault, logins):
+def test_a_lasting_failure_does_not_use_up_the_logins(broker_url, inboxes, monkeypatch, fault, logins):
     inboxes.faults[ROOM] = fault
     sender = Sender(broker_url, alert_urls=MATRIX)
+    offset = time.monotonic() - sender.now
+    clock = SimpleNamespace(time=time.time, monotonic=lambda: sender.now + offset)
+    monkeypatch.setattr("observatorio.watch.alerts.services.time", clock)
     sender.send(make_alert(1))
     sender.wait(100)
     inboxes.faults.clear()
@@ -219,3 +224,14 @@ def test_a_failed_start_defers_a_long_wait_and_does_not_sleep_through_it(inboxes
     inboxes.faults["ops"] = Refusal(429, "3600")
     assert deliver_with_retries("ntfy", Service(TWO_TOPICS, 1), make_alert(1), defer=deferred.append)
     assert (inboxes.attempts["ops"], inboxes.list_numbers("dev"), len(deferred)) == (1, [1], 1)
+
+
+def test_logins_go_on_at_growing_intervals_while_every_token_is_refused():
+    policy = RenewalPolicy(600, 0)
+    logins = []
+    for second in range(1_200):
+        if policy.is_due(second):
+            policy.record_renewal(second)
+            logins.append(second)
+        policy.record_http_failure([401], second, is_partial=False)
+    assert logins == [1, 9, 36, 144, 576, 1_176]  # Synapse allows five, and one more every 333 s
