@@ -61,6 +61,17 @@ def obey_bernoulli(bernoulli: Bernoulli, availability: float) -> Iterator[None]:
         _obeyed.reset(token)
 
 
+def prefer_edited_bernoulli(bernoulli: Bernoulli, is_available: Decide) -> Decide:
+    """Return a `Decide` that takes the answer of `bernoulli` wherever an edit has changed it."""
+
+    def decide(check_id: str, availability: float, seed: int) -> object:
+        answer = bernoulli(availability, seed, check_id)
+        shipped_answer = scale_to_unit(hash_id(seed, check_id)) < availability
+        return is_available(check_id, availability, seed) if answer == shipped_answer else answer
+
+    return decide
+
+
 @contextmanager
 def count_draws(check_ids: Iterable[str]) -> Iterator[None]:
     """Give these checks a new number at each draw within the block. Outside it, they always get their first."""

@@ -66,7 +66,8 @@ def measure_share(role, broker_url, model="bernoulli?p=0.9"):
 
 
 @pytest.mark.parametrize("model", ["bernoulli?p=0.9", "bernoulli?p=0.9&latency=1ms"])
-@pytest.mark.parametrize(("carry", "release"), [(merge_edit, OLDER), (merge_edit, NEWER), (keep_edited_file, OLDER)])
+@pytest.mark.parametrize("carry", [merge_edit, keep_edited_file])
+@pytest.mark.parametrize("release", [OLDER, NEWER])
 def test_an_availability_of_zero_in_bernoulli_gives_no_available_answer(role, broker_url, carry, release, model):
     carry(role, release, "availability.py", NEVER)
     assert measure_share(role, broker_url, model) == 0
