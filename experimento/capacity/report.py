@@ -75,6 +75,8 @@ def summarize_search(found: Capacity, by: str, done: Sequence[FinishedRun] = ())
     lines = [_state_capacity(found, by, done)]
     if partly_read := _count_partly_read(done):
         lines.append(_("Aviso: {warning}", warning=explain_partly_read(partly_read)))
+    if any("latency_note" in run.summary for run in done):
+        lines.append(_("Aviso: algunas latencias incluyen renovar la sesión de [[setup]]; cada prueba dice cuántas."))
     if found.moved_from:
         lines.append(
             _(

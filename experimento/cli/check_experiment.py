@@ -62,6 +62,7 @@ from experimento.system.file.scaffold import suggest_where
 from experimento.system.file.schema import Process
 from experimento.system.reading import System, read_system
 from experimento.system.request.answers import Answer
+from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.workload.client import fetch_one_answer
@@ -173,7 +174,7 @@ def _explain_uncounted_response(pointer: str, why: NoValue, body: bytes) -> str:
         pointer=pointer,
         why=_(NO_VALUE_TITLES[why]),
     )
-    pointers = [leaf for leaf, _text in iter_json_leaves(parse_json(body, None))]
+    pointers = [leaf for leaf, _text in iter_json_leaves(parse_json(body, None)) if not names_credential(leaf)]
     similar = get_close_matches(pointer, pointers, n=1, cutoff=0.5)
     if not similar:
         return warning

@@ -199,7 +199,8 @@ def test_checks_without_a_known_answer_are_accepted_and_not_served():
 def test_the_options_advised_after_a_short_fault_decide_it(requirement):
     def play(rate, seconds):
         run = make_run(rate * seconds, gap=SECOND // rate, model="open", requirements=[requirement])
-        events = [Event(EventKind.INJECTED, "x", START + 20_000), Event(EventKind.UNDONE, "x", START + SECOND)]
+        injected = START + round(FaultLoad(seconds=seconds).before * SECOND)
+        events = [Event(EventKind.INJECTED, "x", injected), Event(EventKind.UNDONE, "x", injected + SECOND)]
         return play_fault(replace(run, events=events))
 
     options = choose_deciding_options([play(10, 4)], FaultLoad(seconds=4, rate=10))
