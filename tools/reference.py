@@ -175,8 +175,9 @@ def render_pages(code: str) -> dict[Path, str]:
 
 @click.command()
 def main() -> None:
-    """Rewrite the generated tables of docs/ and docs/es/, and the digests of the roles' code."""
+    """Rewrite the generated tables of docs/ and docs/es/, and the digests and originals of the roles' code."""
     shipped_code.DIGESTS.write_text(shipped_code.render_digests(), encoding="utf-8", newline="\n")
+    shipped_code.ORIGINALS.write_text(shipped_code.render_originals(), encoding="utf-8", newline="\n")
     for code in FOLDERS:
         try:
             pages = render_pages(code)

@@ -59,8 +59,10 @@ from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot
+from experimento.reports.provenance import build_edit_section, build_tested_blocks
 from experimento.reports.run_report import build_requirement_title, get_headline
 from experimento.reports.value_counts import build_value_section
+from experimento.runs.models import Provenance
 from experimento.stats.formatting import format_duration
 from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
 from experimento.stats.verdict import Verdict
@@ -396,6 +398,7 @@ def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None
         build_answer(fault_runs, rerun=rerun),
         *map(_build_fault_section, fault_runs),
         Section(_("Tabla de fallos"), _build_tables(fault_runs), anchor="figures"),
+        OnPage(_build_edits(fault_runs)),
         Section(_("Intervalos y método"), _build_method(fault_runs, load), anchor="method"),
     ]
 
@@ -422,7 +425,12 @@ def build_answer(
             )
             for fault_run in sorted(fault_runs, key=lambda fault_run: list(STATES).index(fault_run.exit))
         ]
-    blocks: list[Block] = [Paragraph([scope]), OnPage([_describe_subject(fault_runs)]), Bullets(checks)]
+    blocks: list[Block] = [
+        Paragraph([scope]),
+        OnPage([_describe_subject(fault_runs)]),
+        *build_tested_blocks(*_list_provenances(fault_runs)),
+        Bullets(checks),
+    ]
     location = [_("Tabla: {path}", path=path)] if path else []
     deciding_runs = [fault_run for fault_run in fault_runs if fault_run.exit is code]
     was_missed = [_is_unconfirmed(fault_run) and "detection" in _get_summary(fault_run) for fault_run in deciding_runs]
@@ -479,6 +487,17 @@ def _describe_subject(fault_runs: Sequence[FaultRun]) -> Paragraph:
     if components := dict.fromkeys(fault.component for fault in commands if fault.component != fault.name):
         parts.append(_("componente: {name}", name=", ".join(components)))
     return Paragraph([_quote(" · ".join([*parts, f"{page.format_timestamp(run['started'])[:16]} UTC"]))], Emphasis.NOTE)
+
+
+def _list_provenances(fault_runs: Sequence[FaultRun]) -> list[Provenance]:
+    return [fault_run.run.plan.get("made_with") or {} for fault_run in fault_runs if fault_run.run]
+
+
+def _build_edits(fault_runs: Sequence[FaultRun]) -> Document:
+    """Return the section with the diffs. One that several faults share is shown once."""
+    edits = (edit for made_with in _list_provenances(fault_runs) for edit in made_with.get("edits", []))
+    distinct = {(edit["file"], edit["diff"]): edit for edit in edits}
+    return build_edit_section({"edits": list(distinct.values())})
 
 
 def _name_verdict(fault_runs: Sequence[FaultRun], code: Exit) -> str:

@@ -61,7 +61,7 @@ from experimento.judgement.models import (
 from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.wording import explain_partly_read, explain_renewals, explain_status_only
-from experimento.runs.events import Event
+from experimento.runs.events import Event, EventKind
 from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import Provenance, RunPlan
@@ -220,7 +220,10 @@ def _add_incidents(summary: Summary, run: Run, measures: Measures) -> None:
         was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
         if was_down and (reported := summary["reported"]) and not reported["fits"]:
             reported["fits"] = None  # the outage explains the difference from the setting
-            reported.pop("edited_files", None)
+            # An edit that lowers the share causes incidents itself, so only another cause clears it.
+            was_injected = any(event.kind is EventKind.INJECTED for event in run.events)
+            if was_injected or run.plan.get("receptor_has_outages"):
+                reported.pop("edited_files", None)
 
 
 def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_fault: str) -> MaskedShare:

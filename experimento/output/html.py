@@ -22,6 +22,7 @@ from experimento.output.document import (
 
 _SIGN = Markup('<span class="sign" aria-hidden="true"></span>')  # the style sheet fills it from `data-state`
 _CODE = re.compile(r"`([^`]+)`")
+_DIFF_TONES = {"+": blocks.Tone.GOOD, "-": blocks.Tone.BAD}
 _ALIGNMENTS = {"<": "left", ">": "", "^": "center"}  # CSS classes
 
 
@@ -79,8 +80,9 @@ def _render_block(block: Block, level: int) -> Markup:
                 _wrap("div", _wrap("dt", render_text(title)), _wrap("dd", render_text(value))) for title, value in rows
             )
             return _wrap("dl", *pairs, class_="figures")
-        case blocks.Code(code):
-            return _wrap("pre", _wrap("code", code), class_="scroll", tabindex="0")
+        case blocks.Code(code, language):
+            content = _colour_diff(code) if language == "diff" else code
+            return _wrap("pre", _wrap("code", content), class_="scroll", tabindex="0")
         case blocks.Listing():
             return _render_listing(block)
         case Table(titles):
@@ -109,6 +111,14 @@ def _render_container(block: Block, level: int) -> Markup:
         case blocks.Drawing(draw):
             return Markup.escape(draw())
     return Markup()
+
+
+def _colour_diff(diff: str) -> Markup:
+    lines = []
+    for line in diff.split("\n"):
+        tone = _DIFF_TONES.get(line[:1])
+        lines.append(_wrap("span", line, class_="marked", data_state=tone) if tone else Markup.escape(line))
+    return Markup("\n").join(lines)
 
 
 def _render_listing(listing: blocks.Listing) -> Markup:

@@ -9,7 +9,7 @@ from comun.text import clean, clean_lines
 from experimento.causes.findings import format_versions
 from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import format_setting
-from experimento.output.document import Block, Code, Document, Emphasis, Paragraph, Section, Styled, Untrusted
+from experimento.output.document import Block, Code, Document, Emphasis, OnPage, Paragraph, Section, Styled, Untrusted
 from experimento.runs.models import ClockInfo, Machine, Provenance
 
 UNKNOWN = N_("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
@@ -38,17 +38,33 @@ _LOAD: dict[str, Callable[[Any], str]] = {
 
 def describe_tested(made_with: Provenance) -> list[str]:
     """Return short lines with the edited files, the services and the changed settings. They hold untrusted text."""
+    return [*_list_changes(made_with), *list_code_warnings(made_with)]
+
+
+def build_tested_blocks(*provenances: Provenance) -> Document:
+    """Return what some runs tested, for the top of a page. A terminal shows only the warnings."""
+    changes = dict.fromkeys(line for made_with in provenances for line in _list_changes(made_with))
+    warnings = dict.fromkeys(line for made_with in provenances for line in list_code_warnings(made_with))
+    return [
+        OnPage([Paragraph([*map(Untrusted, changes)], Emphasis.NOTE)]),
+        Paragraph([*map(Untrusted, warnings)], Emphasis.WARNING),
+    ]
+
+
+def _list_changes(made_with: Provenance) -> list[str]:
     lines = []
     if edits := made_with.get("edits"):
         lines.append(_("Código editado: {files}", files=", ".join(edit["file"] for edit in edits)))
     elif "code" in made_with:
         lines.append(_("Código: el original de la suite"))
+    elif made_with.get("is_code_unknown"):
+        lines.append(_("Código: no se sabe cuál se ejecutó; solo lo anota un «up» de esta máquina con toda la suite"))
     if services := made_with.get("services"):
         lines.append(_("Procesos añadidos: {names}", names=", ".join(services)))
     settings = made_with.get("settings", {})
     if changed := [f"{name}={value}" for name, value in settings.items() if name not in _MINOR_SETTINGS]:
         lines.append(_("Ajustes cambiados: {settings}", settings=", ".join(changed)))
-    return [*map(clean, lines), *list_code_warnings(made_with)]
+    return [clean(line) for line in lines]
 
 
 def list_code_warnings(made_with: Provenance) -> list[str]:
@@ -80,7 +96,7 @@ def build_edit_section(made_with: Provenance) -> Document:
         if edit["diff"]:
             blocks.append(Code(clean_lines(edit["diff"]), "diff"))
         else:
-            blocks.append(Paragraph([_("No se tiene el original de este archivo para compararlo.")], Emphasis.NOTE))
+            blocks.append(Paragraph([_("Los cambios de este archivo no se guardaron.")], Emphasis.NOTE))
     return [Section(_("Cambios en el código"), blocks, anchor="edits")] if blocks else []
 
 
@@ -92,6 +108,7 @@ def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
         return [*load, (_("Máquina, código y ajustes"), _(UNKNOWN))]
     versions = [f"{name} {number}" for name, number in made_with.get("versions", {}).items() if number]
     versions_text = ", ".join(versions)
+    services = [f"{name}: {command}" for name, command in made_with.get("services", {}).items()]
     application = made_with.get("application")
     if application is not None:
         versions_text = _("{versions} (son las de quien puso la carga)", versions=versions_text)
@@ -107,6 +124,7 @@ def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
         (_("Código"), describe_commit(made_with)),
         *([] if application is None else [(_("Aplicación"), format_versions(application))]),
         (_("Versiones"), versions_text),
+        *([(_("Procesos añadidos"), "; ".join(services))] if services else []),
         *([] if "experiment" in run["plan"] else [(_("Ajustes cambiados"), _describe_settings(made_with))]),
     ]
 
@@ -125,6 +143,8 @@ def describe_commit(made_with: Provenance) -> str:
     changes = made_with.get("changes")
     if not changes:
         return short_hash
+    if made_with.get("edits"):  # they may be committed
+        return _("{commit}, con el código editado (huella {digest})", commit=short_hash, digest=changes)
     return _("{commit}, con cambios sin registrar (huella {digest})", commit=short_hash, digest=changes)
 
 

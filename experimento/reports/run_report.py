@@ -42,7 +42,7 @@ from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import advice, run_page
 from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
-from experimento.reports.provenance import list_provenance_rows
+from experimento.reports.provenance import build_edit_section, build_tested_blocks, list_provenance_rows
 from experimento.reports.run_events import summarize_events
 from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
@@ -81,6 +81,7 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
         _build_latencies(summary),
         OnPage([] if is_answers_only(summary) else [run_page.build_trails(summary)]),
         _build_accounting(summary),
+        OnPage(build_edit_section(summary["run"]["made_with"])),
         Section(
             _("Con qué se hizo"),
             [Facts([(title, _quote(text)) for title, text in provenance])],
@@ -119,6 +120,7 @@ def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
                 Paragraph(_list_alarms(summary), Emphasis.ALARM),
             ]
         ),
+        *build_tested_blocks(summary["run"]["made_with"]),
         OnPage(_build_page_checklist(summary, results), [Bullets(results), *_build_problems(summary)]),
     ]
     return Answer(

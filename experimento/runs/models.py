@@ -44,13 +44,14 @@ class Provenance(TypedDict, total=False):
 
     of: Text | None  # "suite" if this describes the system under test; otherwise it describes the load generator
     commit: Text | None
-    changes: Text | None  # digest of the uncommitted changes
+    changes: Text | None  # digest of the uncommitted changes; equal to `code` if edited code ran
     machine: Machine
     clock: ClockInfo
     versions: dict[str, Text | None]
     application: dict[Text, Text]  # versions in another application's workers; empty if they were not recorded
     settings: dict[str, Text]  # non-default values by environment variable; absent if unknown
     code: Text  # digest of the suite's code that ran; absent for another system, or if unknown
+    is_code_unknown: bool  # the suite was tested, but no single `up` of this machine ran all of it
     edits: list[Edit]
     unloaded_files: list[Text]  # some process runs another version of these than the saved one
     reloaded_files: list[Text]  # their running version changed during the load; `edits` has the last one

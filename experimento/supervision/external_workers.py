@@ -11,7 +11,9 @@ import psutil
 from comun import store
 from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
+from comun.files import read_signature
 from comun.i18n.language import _
+from comun.installation import ROOT
 from comun.logs_claim import CLAIM
 from comun.messages import Role
 from comun.store import heartbeat, role_errors, service_states
@@ -67,6 +69,17 @@ def has_api_heartbeat(suite: Running) -> bool:
     """Return whether a running API, on any host, uses the suite's store."""
     api_beats = [beat for beat in _read_beats(suite) if beat["role"] == Role.API.id]
     return any(beat["host"] != socket.gethostname() or is_alive(beat["pid"]) for beat in api_beats)
+
+
+def was_saved_after_start(suite: Running, name: str) -> bool:
+    """Return whether a file of a role is newer than every running process of that role, so that none has loaded it."""
+    package = name.partition("/")[0]
+    roles = [role.id for role in Role if package in ("comun", role.module.partition(".")[0])]
+    starts = [beat["started"] for beat in _read_beats(suite) if beat["role"] in roles]
+    signature = read_signature(ROOT / name)
+    if signature is None or not starts:
+        return False
+    return bool(signature.modified / 1e9 > max(starts))
 
 
 def read_consumers(suite: Running) -> list[QueueConsumers]:

@@ -23,6 +23,7 @@ from experimento.supervision.alert_trial import AlertTrials
 from experimento.supervision.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
+from experimento.supervision.provenance import describe_services
 from experimento.supervision.readiness import ReadinessNotifier
 from experimento.supervision.running import Running, build_monitor_url
 from experimento.supervision.supervisor import Companion, Supervisor, Watcher
@@ -97,7 +98,7 @@ def supervise(
             build_monitor_url(settings),
             settings.broker_url,
             settings.logs_dir,
-            made_with=dict(made_with or {}),
+            made_with={**made_with, "services": describe_services(specs)} if made_with else {},
             store_url=settings.store,
             receptor=_list_inherited_variables(settings),
         ),

@@ -6,6 +6,7 @@ import platform
 import re
 import subprocess
 import time
+from collections.abc import Iterable
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
 from typing import Any
@@ -13,10 +14,15 @@ from typing import Any
 import psutil
 import redis
 
+from celery_accounting.credentials import find_secret_words
+from celery_accounting.masking import list_secrets
 from comun import store
 from comun.config.addresses import is_rabbitmq
 from comun.config.settings import ROOT, Settings, get_bare_environment
 from comun.errors import StoreUnavailable
+from comun.secrets import MASK, mask
+from comun.text import clean
+from experimento.supervision.plan import ChildSpec
 
 PACKAGES = ("celery", "kombu", "redis", "flask", "granian")
 _CPUS = Path("/proc/cpuinfo")
@@ -27,6 +33,19 @@ _GIT_TIMEOUT = 5.0  # seconds for git
 def describe_suite(settings: Settings) -> dict[str, Any]:
     """Return the settings, package versions and code revision that the supervisor starts the suite with."""
     return {"settings": settings.shown(), "versions": read_versions(), **read_revision()}
+
+
+def describe_services(specs: Iterable[ChildSpec]) -> dict[str, str]:
+    """Return the masked command of each service, and of each worker beyond the first of its role."""
+    return {spec.name: _mask_command(spec) for spec in specs if spec.is_service or spec.name != spec.role}
+
+
+def _mask_command(spec: ChildSpec) -> str:
+    program, *arguments = spec.argv
+    words = [Path(program).name, *(word for word in arguments if word != "--broker=")]  # `up` adds that option
+    for position in find_secret_words(words):
+        words[position] = MASK
+    return clean(mask(" ".join(words), list_secrets(spec.environment or {})))
 
 
 def describe_machine() -> dict[str, Any]:
@@ -80,17 +99,18 @@ def read_broker_version(url: str) -> str | None:
 
 def read_revision(root: Path = ROOT) -> dict[str, str | None]:
     """Return the checked-out commit and a digest of the uncommitted changes. Both are None outside a repository."""
-    commit = _run_git(root, "rev-parse", "HEAD") if (root / ".git").exists() else b""
+    commit = run_git(root, "rev-parse", "HEAD") if (root / ".git").exists() else b""
     if not commit:
         return {"commit": None, "changes": None}
-    diff = _run_git(root, "diff", "HEAD", "--binary")
+    diff = run_git(root, "diff", "HEAD", "--binary")
     return {
         "commit": commit.decode(errors="replace").strip(),
         "changes": hashlib.sha256(diff).hexdigest()[:12] if diff else None,
     }
 
 
-def _run_git(root: Path, *words: str) -> bytes:
+def run_git(root: Path, *words: str) -> bytes:
+    """Return the output of a git command; nothing if it fails, or if git is missing."""
     command = ["git", "-C", str(root), *words]
     try:
         result = subprocess.run(

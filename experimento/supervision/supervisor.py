@@ -23,6 +23,7 @@ from experimento.supervision.dead_letter_notices import Notices
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer
+from experimento.supervision.loaded_code import CodeRecorder
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.problem_notices import ProblemNotices
@@ -103,6 +104,7 @@ class Supervisor:
         self._hopeless = False
         self._troubles: set[str] = set()
         self._events = EventLog(var_dir, console.say)
+        self._code = CodeRecorder(var_dir, [environment, *(spec.environment or {} for spec in specs)])
         self._ends = ExitReporter(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
 
     @property
@@ -114,6 +116,7 @@ class Supervisor:
         """Supervise until shutdown and return the exit code. No child process is left running."""
         self._listen_to_signals()
         withdraw(self._var_dir)  # a killed supervisor's file must not pass for ours if the disk is full
+        self._code.withdraw()
         self._publish()
         own_lock = take_supervisor_lock(self._var_dir)
         for companion in self._companions:
@@ -140,6 +143,7 @@ class Supervisor:
             await self._nursery.close()
             await asyncio.gather(*self._keepers.values(), return_exceptions=True)
             withdraw(self._var_dir)
+            self._code.withdraw()
             if own_lock is not None:
                 os.close(own_lock)
         if self._defect:
@@ -314,10 +318,13 @@ class Supervisor:
         return code
 
     async def _probe_until_ready(self, child: Child) -> None:
+        code = await self._probe(partial(self._code.scan, child.spec, child.since), None)
         while (pid := child.pid) and not (
             await self._probe(partial(child.spec.ready, pid), False) and child.said_ready
         ):
             await asyncio.sleep(READY_POLL)
+        if code:
+            self._code.record(child.spec.name, code)
         child.ready_at = time.monotonic()
         child.failure = ""
         child.enter("ready")

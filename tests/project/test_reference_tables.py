@@ -20,6 +20,7 @@ def test_every_table_is_in_one_page_and_up_to_date(language: str) -> None:
 @pytest.mark.extended  # so that a student's own edit does not fail `make test`
 def test_the_digests_of_the_roles_code_are_up_to_date() -> None:
     assert shipped_code.DIGESTS.read_text(encoding="utf-8") == shipped_code.render_digests(), "make tables"
+    assert shipped_code.ORIGINALS.read_text(encoding="utf-8") == shipped_code.render_originals(), "make tables"
 
 
 @pytest.mark.parametrize(

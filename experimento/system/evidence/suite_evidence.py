@@ -3,7 +3,7 @@
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qs, urlsplit
@@ -33,8 +33,9 @@ from experimento.runs.events import Event, EventKind
 from experimento.runs.models import Reconciliation
 from experimento.runs.records import Record
 from experimento.supervision import event_log, external_workers, provenance, running
+from experimento.supervision.loaded_code import describe_loaded_code
 from experimento.supervision.running import Running
-from experimento.supervision.shipped_code import list_edited_files
+from experimento.supervision.shipped_code import can_change_answers, list_edited_files
 from experimento.system.evidence.delivery import MonitorResults, WorkerWatch, wait_for_checks, wait_for_delivery
 from experimento.system.evidence.monitor_api import MonitorApi, MonitorState
 from experimento.system.file.schema import Put
@@ -54,6 +55,7 @@ class SuiteEvidence:
     url: str
     settings: Settings
     put: Put | None = None  # the load's request, whose token and TLS option also apply to the monitor's API
+    since: float = field(default_factory=time.time, compare=False)  # when the load began, in epoch seconds
 
     @property
     def api(self) -> MonitorApi:
@@ -164,7 +166,7 @@ class SuiteEvidence:
         The shipped route repeats what is stored. An edited one may say anything, so it is asked too.
         """
         statuses = read_stored_statuses(store.connect(suite.store), ids)
-        if not any(name.startswith("monitor/") for name in list_edited_files()):
+        if not any(name.startswith("monitor/") for name in self._list_running_edits()):
             return statuses
         step = 1 + len(ids) // _MOST_ASKED
         with suppress(HttpError):
@@ -310,7 +312,7 @@ class SuiteEvidence:
         keys: dict[str, Any] = {"receptor_availability": None}
         if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
             return keys
-        if is_local_url(self.url) and (edited_files := list_edited_files()):
+        if is_local_url(self.url) and (edited_files := self._list_running_edits()):
             keys["edited_files"] = edited_files
         with suppress(HttpError, *DECODE_ERRORS):
             receptor = self.api.fetch_json("/api/state")["receptor"]
@@ -319,6 +321,21 @@ class SuiteEvidence:
             keys["receptor_availability"] = float(receptor["setting"])
         return keys
 
+    def _describe_code(self, suite: Running) -> dict[str, Any]:
+        """Return the provenance's keys about the code that runs. Only a supervisor of every role knows it."""
+        code = describe_loaded_code(self.settings.var_dir, self.since) if self._is_supervised(suite) else {}
+        if code.get("edits"):  # the revision is that of the start-up, which a reload outdates
+            code["changes"] = code["code"]
+        return code or {"is_code_unknown": True}
+
+    def _list_running_edits(self) -> list[str]:
+        """Return the edited files that can change an answer, without those that no process has loaded."""
+        suite = running.find(self.settings)
+        code = self._describe_code(suite)
+        if "edits" in code:
+            return [edit["file"] for edit in code["edits"] if can_change_answers(edit["file"])]
+        return [name for name in list_edited_files() if not external_workers.was_saved_after_start(suite, name)]
+
     def _collect_provenance(self) -> dict[str, Any]:
         """Return the run's provenance: the suite's as its supervisor recorded it, or else only the generator's.
 
@@ -326,8 +343,8 @@ class SuiteEvidence:
         """
         suite = running.read_supervised(self.settings.var_dir) if is_own_suite(self.url, self.settings) else None
         if suite is None or not suite.made_with:
-            return provenance.describe_load_generator()
-        made_with = {"of": "suite", **provenance.describe_machine(), **suite.made_with}
+            return {**provenance.describe_load_generator(), "is_code_unknown": True}
+        made_with = {"of": "suite", **provenance.describe_machine(), **suite.made_with, **self._describe_code(suite)}
         with suppress(StoreUnavailable):
             choice = receptor_choice.read(store.connect(suite.store))
             if choice and choice.shown != choice.configured:  # changed by `receptor set` since startup
