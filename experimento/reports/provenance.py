@@ -138,6 +138,8 @@ def _describe_load(plan: Mapping[str, Any]) -> str:
 def describe_commit(made_with: Provenance) -> str:
     """Describe the checked-out commit and any uncommitted changes."""
     if not made_with.get("commit"):
+        if code := made_with.get("code"):
+            return _("huella {digest}; no está en un repositorio de git", digest=code)
         return _("no se sabe: no está en un repositorio de git")
     short_hash = f"{made_with['commit']:.12}"
     changes = made_with.get("changes")

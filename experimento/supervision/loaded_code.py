@@ -8,7 +8,7 @@ import ast
 import json
 import re
 import threading
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from importlib.util import resolve_name
@@ -32,6 +32,8 @@ from experimento.supervision.shipped_code import (
 STATE_FILE = "code.json"  # in VAR_DIR
 MAX_DIFFS = 20  # in a run; further edited files are only named
 _TOOLS = ("celery_accounting", "experimento")  # shipped without digests, so they would pass for a user's new modules
+_PROBES = ("observatorio.probes.http", "observatorio.probes.queue")
+_DOTTED_NAME = re.compile(r"\w+(?:\.\w+)+")
 _IMPORT = re.compile(r"^ *(from [\w.]+ import (?:\([^)]*\)|[\w, ]+)|import [\w.]+)", re.MULTILINE)
 
 
@@ -55,11 +57,12 @@ class _SourceFile(NamedTuple):
 class CodeRecorder:
     """Keeps STATE_FILE up to date for one supervisor."""
 
-    def __init__(self, var_dir: Path, environments: Iterable[Mapping[str, str]] = (), root: Path = ROOT) -> None:
+    def __init__(self, var_dir: Path, environments: Sequence[Mapping[str, str]] = (), root: Path = ROOT) -> None:
         """The credentials in the processes' `environments` are masked wherever the code repeats them."""
         self._path = var_dir / STATE_FILE
         self._root = root
         self._secrets = {secret for environment in environments for secret in list_secrets(environment)}
+        self._models = [environment.get("RECEPTOR_MODEL", "") for environment in environments]
         self._shipped = read_digests()
         self._sources: dict[str, _SourceFile] = {}
         self._processes: dict[str, ProcessCode] = {}
@@ -69,7 +72,7 @@ class CodeRecorder:
         """Return the code that a process loads if it starts now."""
         sources: dict[str, _SourceFile] = {}
         seen: set[str] = set()
-        pending = _list_entry_modules(spec, self._root)
+        pending = _list_entry_modules(spec, self._models, self._root)
         with self._lock:
             while pending:
                 module = pending.pop()
@@ -121,13 +124,15 @@ class CodeRecorder:
         return _SourceFile(signature, digest, _add_parents(_find_imports(name, source)), diff)
 
 
-def _list_entry_modules(spec: ChildSpec, root: Path) -> set[str]:
+def _list_entry_modules(spec: ChildSpec, receptor_models: Iterable[str], root: Path) -> set[str]:
     """Return the suite's modules that a command names, as in `celery -A receptor_de_callcenter.app.celery`."""
-    words = re.findall(r"\w+(?:\.\w+)+", " ".join(spec.argv))
+    words = _DOTTED_NAME.findall(" ".join(spec.argv))
     if spec.directory and spec.directory.resolve().parent == root:  # `celery -A app.celery` in a role's folder
         words += [f"{spec.directory.name}.{word}" for word in words]
     if spec.name == Role.API.id:  # its command may have a path instead
         words.append(Role.API.module)
+    if spec.role == Role.CALLCENTER.id:  # it loads these by name, as in `python:receptor_de_callcenter.example:f`
+        words += [*_PROBES, *_DOTTED_NAME.findall(" ".join(receptor_models))]
     return _add_parents(word for word in (*words, *spec.loads) if word.partition(".")[0] in PACKAGES)
 
 

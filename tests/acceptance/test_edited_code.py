@@ -7,6 +7,7 @@ import pytest
 
 from comun.installation import ROOT
 from experimento.exits import Exit
+from experimento.supervision.loaded_code import describe_loaded_code
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
@@ -37,6 +38,8 @@ def test_restart_loads_edited_code(project: Project, name: str, files: list[str]
     restarted = project.run(RESTART + name)
     assert restarted.returncode == Exit.MET, restarted.stderr
     wait_until(lambda: all(f"{name} loaded {file}" in project.read(f"var/logs/{name}.log") for file in files), 10)
+    edits = describe_loaded_code(project.folder / "var", 0, project.folder)["edits"]
+    assert {edit["file"] for edit in edits} >= set(files) - {"experimento/__init__.py"}
 
 
 @pytest.mark.parametrize(("name", "file"), [("api", "monitor/web.py"), ("platform", "comun/messaging/bus.py")])

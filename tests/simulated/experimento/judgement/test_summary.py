@@ -180,6 +180,31 @@ def test_a_difference_is_blamed_on_the_instrument_only_if_the_code_is_unedited(f
     assert "+10,0 puntos" in edited
 
 
+def test_an_edit_that_lowers_the_share_is_named_unless_something_else_explains_it() -> None:
+    run = make_run(300, available=0.0)
+    run = replace(run, plan={**run.plan, "receptor_availability": 0.9, "edited_files": ["monitor/web.py"]})
+    assert "-90,0 puntos" in formats.render(judged(run), "text")
+    injected = replace(run, events=[Event(EventKind.INJECTED, "receptor-down", START)])
+    assert "edited_files" not in judged(injected)["reported"]
+    assert "edited_files" not in judged(replace(run, plan={**run.plan, "receptor_has_outages": True}))["reported"]
+
+
+def test_the_page_opens_with_what_was_tested_and_shows_the_edit() -> None:
+    made_with = {
+        "edits": [{"file": "monitor/web.py", "diff": "-old\n+<b>new"}],
+        "unloaded_files": ["monitor/app.py"],
+        "services": {"spare": "celery worker"},
+        "settings": {"CHECK_DEADLINE": "2.0", "MONITOR_PORT": "5001"},
+    }
+    summary = judged(make_run(100, made_with=made_with))
+    SCHEMA.validate(summary)
+    assert summary["run"]["made_with"] == made_with
+    opening, rest = formats.render(summary, "html").split("</section>", 1)
+    assert all(text in opening for text in ("monitor/web.py", "monitor/app.py", "spare", "CHECK_DEADLINE=2.0"))
+    assert "MONITOR_PORT" not in opening
+    assert "+&lt;b&gt;new" in rest
+
+
 @pytest.mark.parametrize("requests", [20, 1000])  # inconclusive, and decided
 def test_every_requirement_is_printed_with_its_measured_value(requests: int) -> None:
     summary = judged(make_run(requests), "service>=99%", "p99<5s", "end_to_end_p99<1us", "lost==0", "masked>=99%")

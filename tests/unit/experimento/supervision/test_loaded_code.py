@@ -94,6 +94,12 @@ def test_only_imported_new_files_are_stored(suite):
     assert [edit["file"] for edit in edits] == ["breaker.py", TASKS, "receptor_de_callcenter/voting.py"]
 
 
+def test_a_module_that_the_receptors_model_names_is_recorded(suite):
+    suite.append("receptor_de_callcenter/mine.py", "def ask(): ...\n")
+    recorder = CodeRecorder(suite.root, [{"RECEPTOR_MODEL": "python:receptor_de_callcenter.mine:ask"}], suite.root)
+    assert list(recorder.scan(CALLCENTER, 0).diffs) == ["receptor_de_callcenter/mine.py"]
+
+
 @pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 def test_a_committed_edit_is_compared_with_the_shipped_file(suite):
     git = "git -c user.name=a -c user.email=a@example.com -c commit.gpgsign=false"
