@@ -261,7 +261,7 @@ def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, 
         ),
         "sequential": bool(plan.get("sequential")),
         "interrupted": bool(plan.get("interrupted")),
-        "made_with": _sanitise_provenance(plan.get("made_with") or {}),
+        "made_with": _sanitise_provenance(run.plan.get("made_with") or {}),
         "warnings": [
             *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
             *list_caveats(run.plan, accounting, partly_read),

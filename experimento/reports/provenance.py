@@ -18,7 +18,8 @@ LOCATION_SETTINGS = {  # settings that locate a suite without changing its behav
     *("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "BROKER_PORT"),
     *("MONITOR_HOST", "MONITOR_HOSTS", "MONITOR_PORT", "MONITOR_TOKEN"),
 }
-_MINOR_SETTINGS = {*LOCATION_SETTINGS, "BROKER_URL", "STORE_URL", "LOG_FORMAT"}  # only the full list shows them
+# Only the full list shows these. `faults run` itself sets ALERT_STOPPED_AFTER for its temporary suite.
+_MINOR_SETTINGS = {*LOCATION_SETTINGS, "BROKER_URL", "STORE_URL", "LOG_FORMAT", "ALERT_STOPPED_AFTER"}
 _ARRIVALS = {"constant": N_("llegadas a ritmo constante"), "poisson": N_("llegadas de Poisson")}
 _LOAD: dict[str, Callable[[Any], str]] = {
     "model": lambda value: _(MODELS[value]) if value in MODELS else str(value),
