@@ -26,13 +26,15 @@ PLANNED_BASELINE = 720  # a load may be slower than planned
 # Together, these blame a fault that changes no answer in less than one run of 1,000.
 _ALPHA = 0.0007
 _AFTERMATH_ALPHA = 0.0001
+_OUTAGE_STREAK = 30  # so many `No disponible` in a row are no chance
+_WORKER_FILES = ("monitor/tasks.py", "monitor/answers.py", "monitor/resend.py")  # `GET /status/<id>` uses none of them
 _FAULTS_OF_ANSWERS = ("receptor-down", "receptor-hanging", "receptor-malformed")
 
 
 class AnswerComparison(NamedTuple):
     """What a run shows about the answers under its faults."""
 
-    shares: UnavailableAnswers | None  # None if either side has no answer
+    shares: UnavailableAnswers | None  # None if they cannot be compared
     doubt: str = ""  # why a rise could have gone unseen
 
 
@@ -52,6 +54,8 @@ def compare_answers(run: Run, measures: Measures) -> AnswerComparison | None:
 
     Returns None if that would say nothing about the fault, as for a system without the suite's receptor.
     """
+    if doubt := explain_unknown_answers(run):
+        return AnswerComparison(None, doubt)
     if not _are_answers_comparable(run):
         return None
     is_during = select_requests(run, measures).during
@@ -70,7 +74,29 @@ def compare_answers(run: Run, measures: Measures) -> AnswerComparison | None:
     doubt = _explain_weak_baseline(baseline, len(during)) if has_unavailable else ""
     if not len(before):
         return AnswerComparison(None, doubt)
-    return AnswerComparison(_measure_worst_rise(baseline, during, later), doubt)
+    shares = _measure_worst_rise(baseline, during, later)
+    # A circuit that opens by chance just before the injection stays open during the fault, which is not its cause.
+    was_already_down = before[-_OUTAGE_STREAK:].sum() == _OUTAGE_STREAK
+    if shares["has_risen"] and was_already_down:
+        return AnswerComparison(None, _explain_streaks(baseline))
+    return AnswerComparison(shares, doubt)
+
+
+def explain_unknown_answers(run: Run) -> str:
+    """Return why the run does not show which answers its clients got; "" if it does.
+
+    An edited `GET /status/<id>` is asked only after the load, and much faster. If it keeps the last good answer for
+    3 s, it then seems to hide a fault of 5 s.
+    """
+    edited_files = set(run.plan.get("edited_files", ())).difference(_WORKER_FILES)
+    is_api_edited = any(name.startswith("monitor/") for name in edited_files)
+    altered = (run.reconciliation or {}).get("altered", {}).get("count")
+    if not (is_api_edited and altered):
+        return ""
+    return _(
+        "la API está editada y GET /status/<id> no coincide con los dos archivos, así que no se sabe qué dijo durante "
+        "la carga; cambie las respuestas solo en una tarea, antes de store_answers"
+    )
 
 
 def discount_added_answers(served_share: float, shares: UnavailableAnswers) -> float:
@@ -146,23 +172,26 @@ def _measure_rise(baseline: _Baseline, unavailable: Flags) -> UnavailableAnswers
 
 def _explain_weak_baseline(baseline: _Baseline, answers_during: int) -> str:
     """Return why this baseline could hide a rise; "" if it is good enough."""
-    status = _(Status.UNAVAILABLE.text)
     size = len(baseline.unavailable)
     if size < SHORTEST_BASELINE:
         return _(
             "respuestas antes del fallo: {n}, y hacen falta {needed} para ver si «{status}» aumenta; alargue la carga",
             n=count(size),
             needed=count(SHORTEST_BASELINE),
-            status=status,
+            status=_(Status.UNAVAILABLE.text),
         )
     # An earlier test may have left a circuit open, for all of the baseline or for a part of it.
     is_one_streak = size / baseline.effect < MIN_EFFECTIVE_SIZE
     would_miss_outage = baseline.compute_p_value(np.ones(answers_during, bool)) > _ALPHA
     if is_one_streak or would_miss_outage:
-        return _(
-            "antes del fallo ya había rachas largas de «{status}» (el {share}), que ocultarían su efecto; espere a que "
-            "el receptor se recupere, o alargue la carga",
-            status=status,
-            share=percent(float(baseline.unavailable.mean())),
-        )
+        return _explain_streaks(baseline)
     return ""
+
+
+def _explain_streaks(baseline: _Baseline) -> str:
+    return _(
+        "antes del fallo ya había rachas largas de «{status}» (el {share}), que ocultarían su efecto; espere a que "
+        "el receptor se recupere, o alargue la carga",
+        status=_(Status.UNAVAILABLE.text),
+        share=percent(float(baseline.unavailable.mean())),
+    )

@@ -19,7 +19,7 @@ from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import select_requests
 from experimento.judgement.measures import Measures, flag_late, flag_untimed
 from experimento.judgement.models import Accounting, Summary
-from experimento.judgement.wording import get_stage_title
+from experimento.judgement.wording import explain_added_answers, get_stage_title
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import Record, RequestOutcome
@@ -97,7 +97,22 @@ def _explain_requirement(run: Run, measures: Measures, requirement: Requirement,
             total=count(int(measures.answered.sum())),
         )
     if requirement.needs_fault:
-        counted = select_requests(run, measures).counted
+        return _explain_unmasked(run, measures, summary)
+    return _explain_unserved(run, measures, counted)
+
+
+def _explain_unmasked(run: Run, measures: Measures, summary: Summary) -> str:
+    """Say how clients noticed a fault: by worse answers, by not being served, or both."""
+    causes = []
+    shares = summary.get("masked", {}).get("unavailable")
+    if shares and shares["has_risen"]:
+        causes.append(explain_added_answers(shares))
+    if unserved := _explain_unserved(run, measures, select_requests(run, measures).counted):
+        causes.append(unserved)
+    return "; ".join(causes)
+
+
+def _explain_unserved(run: Run, measures: Measures, counted: Flags) -> str:
     failed = counted & ~measures.served
     return _explain_requests(run, measures, failed, int(counted.sum()), (END_TO_END, run.deadline * 1e6))
 

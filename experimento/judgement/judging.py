@@ -10,7 +10,12 @@ from numpy.typing import NDArray
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.accounting import explain_unreconciled, judge_count
-from experimento.judgement.added_answers import AnswerComparison, compare_answers, discount_added_answers
+from experimento.judgement.added_answers import (
+    AnswerComparison,
+    compare_answers,
+    discount_added_answers,
+    explain_unknown_answers,
+)
 from experimento.judgement.detection_verdicts import judge_detection
 from experimento.judgement.explanation import OutageAssumption, explain_judgement
 from experimento.judgement.masking import (
@@ -245,6 +250,8 @@ def _judge_reported(run: Run, measures: Measures, requirement: Requirement, assu
 
     A tactic that forwards only the good answers reports 100 %, while a tenth of its clients get nothing.
     """
+    if doubt := explain_unknown_answers(run):
+        return make_result(requirement, Verdict.INCONCLUSIVE, doubt)
     available = measures.available[measures.answered]
     item = _judge_share(requirement, available, assumption)
     unanswered = int((measures.accepted & ~measures.answered).sum())
@@ -288,7 +295,7 @@ def _weigh_added_answers(item: Item, requirement: Requirement, comparison: Answe
     """
     shares = comparison.shares
     if shares is None:
-        return downgrade_unproven(item, comparison.doubt) if comparison.doubt else item
+        return _doubt_answers(item, comparison.doubt)
 
     if shares["has_risen"]:
         item = {**item, "observed": discount_added_answers(item["observed"] or 0.0, shares)}
@@ -307,7 +314,14 @@ def _weigh_added_answers(item: Item, requirement: Requirement, comparison: Answe
     if shares["has_risen"]:
         why = _("la subida es real, pero quizá cabe en lo que permite el requisito; aumente --rate o use --repeat")
         return downgrade_unproven(item, why)
-    return downgrade_unproven(item, comparison.doubt) if comparison.doubt else item
+    return _doubt_answers(item, comparison.doubt)
+
+
+def _doubt_answers(item: Item, doubt: str) -> Item:
+    """Withhold a pass of `masked`, and its figure: the served share is 100 % even if every answer is bad."""
+    if not doubt or item["verdict"] == Verdict.NOT_MET:
+        return item
+    return {**downgrade_unproven(item, doubt), "observed": None}
 
 
 def _judge_served_during_faults(

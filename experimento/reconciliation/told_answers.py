@@ -48,7 +48,10 @@ def _read_batch(client: redis.Redis, ids: Sequence[str]) -> dict[str, Status]:
 
 
 def apply_told_answers(reconciliation: dict[str, Any], trails: dict[str, Trail], told: Mapping[str, Status]) -> None:
-    """Count each logged answer that differs from the client's as `altered`, in place. Its trail takes the client's."""
+    """Count each logged answer that differs from the client's as `altered`, in place.
+
+    Its trail and the totals take the client's answer, so that a report's counts agree with its `reported`.
+    """
     altered = reconciliation["altered"]
     earlier_count = altered["count"]
     for check_id, told_status in told.items():
@@ -56,6 +59,7 @@ def apply_told_answers(reconciliation: dict[str, Any], trails: dict[str, Trail],
         if logged_status not in _ANSWERS or logged_status == told_status:
             continue
         trails[check_id] = trails[check_id]._replace(status=told_status)
+        _move_end(reconciliation, Status(logged_status), told_status)
         altered["count"] += 1
         if len(altered["samples"]) < _SAMPLES:
             detail = _(
@@ -67,7 +71,13 @@ def apply_told_answers(reconciliation: dict[str, Any], trails: dict[str, Trail],
             altered["samples"].append(sample)
     if altered["count"] > earlier_count:
         note = _(
-            "GET /status/<id> y los dos archivos dan respuestas distintas. C"
-            "ambie una respuesta antes de store_answers, no después"
+            "GET /status/<id> y los dos archivos dan respuestas distintas. "
+            "Cambie una respuesta antes de store_answers, no después"
         )
         reconciliation["notes"].append(note)
+
+
+def _move_end(reconciliation: dict[str, Any], logged: Status, told: Status) -> None:
+    if reconciliation[logged.name.lower()]:  # a check that ended during the reconciliation may be in no total yet
+        reconciliation[logged.name.lower()] -= 1
+        reconciliation[told.name.lower()] += 1

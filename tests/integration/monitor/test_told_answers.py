@@ -25,6 +25,7 @@ def test_an_answer_that_differs_from_the_stored_one_is_altered_and_a_missing_one
     apply_told_answers(reconciliation, run.trails, read_stored_statuses(client, ids))
 
     assert reconciliation["altered"]["count"] == 2
+    assert (reconciliation["available"], reconciliation["unavailable"]) == (1_198, 2)
     assert [check_id for check_id in ids if not run.trails[check_id].status] == ids[-2:]
 
 
