@@ -1,0 +1,57 @@
+"""Students' edits, run live: each verdict must agree with what an independent client reads from `GET /status/<id>`."""
+
+import json
+import os
+import re
+from dataclasses import replace
+
+import pytest
+
+from experimento.exits import Exit
+from experimento.runs.run_folder import read_run
+from tests.support.seeds import read_seeds
+from tests.support.students.cases import NAMED_CASES, draw_case
+from tests.support.students.live import run_case
+from tests.support.students.stored import store_run
+from tests.support.students.truth import iter_contradictions, read_truth
+
+pytestmark = pytest.mark.timeout(400)
+
+
+def check_case(case, folder, stored_name=""):
+    live = run_case(case, folder)
+    print(case.title, case.command, live.output, sep="\n")  # noqa: T201 shown with -s
+    truth = read_truth(live.folder, live.told)
+    if stored_name and os.environ.get("RECORD"):
+        store_run(stored_name, read_run(live.folder), truth)
+    results = json.loads((live.folder / "summary.json").read_text())["requirements"]
+    assert not list(iter_contradictions(results, truth, may_doubt=case.edits_result_view))
+    return live
+
+
+@pytest.mark.parametrize(("name", "code"), [("degradation", Exit.MET), ("only-logged", Exit.BROKEN)])
+def test_a_degradation_passes_only_if_clients_get_its_answers(tmp_path, name, code):
+    assert check_case(NAMED_CASES[name], tmp_path).code == code
+
+
+@pytest.mark.slow
+def test_the_command_that_follows_a_short_baseline_decides(tmp_path_factory):
+    case = NAMED_CASES["short-baseline"]
+    first = check_case(case, tmp_path_factory.mktemp("first"))
+    assert first.code == Exit.INCONCLUSIVE
+
+    suggestion = re.search(r"-m experimento (faults run .*)", first.output)[1]
+
+    assert check_case(replace(case, command=suggestion), tmp_path_factory.mktemp("second")).code == Exit.MET
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", NAMED_CASES)
+def test_a_named_edit_is_judged_as_its_clients_saw_it(tmp_path, name):
+    check_case(NAMED_CASES[name], tmp_path, name)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", read_seeds("0-39"))
+def test_the_edit_of_a_seed_is_judged_as_its_clients_saw_it(tmp_path, seed):
+    check_case(draw_case(seed), tmp_path, str(seed))
