@@ -27,6 +27,7 @@ PLANNED_BASELINE = 720  # a load may be slower than planned
 _ALPHA = 0.0007
 _AFTERMATH_ALPHA = 0.0001
 _OUTAGE_STREAK = 30  # so many `No disponible` in a row are no chance
+_LARGE_RISE = 0.25  # a pass that could not exclude this much would say nothing
 _WORKER_FILES = ("monitor/tasks.py", "monitor/answers.py", "monitor/resend.py")  # `GET /status/<id>` uses none of them
 _FAULTS_OF_ANSWERS = ("receptor-down", "receptor-hanging", "receptor-malformed")
 
@@ -79,6 +80,10 @@ def compare_answers(run: Run, measures: Measures) -> AnswerComparison | None:
     was_already_down = before[-_OUTAGE_STREAK:].sum() == _OUTAGE_STREAK
     if shares["has_risen"] and was_already_down:
         return AnswerComparison(None, _explain_streaks(baseline))
+    # A limiter that refuses the end of each second makes streaks, among which even a large rise looks like chance.
+    could_hide_large_rise = baseline.effect > 1 and shares["most_added"] > _LARGE_RISE
+    if could_hide_large_rise and has_unavailable and not doubt:
+        doubt = _explain_streaks(baseline)
     return AnswerComparison(shares, doubt)
 
 

@@ -321,7 +321,8 @@ def _doubt_answers(item: Item, doubt: str) -> Item:
     """Withhold a pass of `masked`, and its figure: the served share is 100 % even if every answer is bad."""
     if not doubt or item["verdict"] == Verdict.NOT_MET:
         return item
-    return {**downgrade_unproven(item, doubt), "observed": None}
+    reason = f"{item['reason']}; {doubt}"
+    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "observed": None, "groups": None}
 
 
 def _judge_served_during_faults(

@@ -50,6 +50,12 @@ def test_a_named_case_has_its_verdict_and_the_truth_rejects_a_wrong_one(name, ve
     assert list(iter_contradictions([{**result, "verdict": wrong_verdict}], truth))
 
 
+def test_streaks_that_could_hide_a_large_rise_give_no_pass():
+    run, _truth = load_run("38")  # the platform sheds what exceeds 80 answers a second
+
+    assert judge(run)["requirements"][0]["verdict"] != "met"
+
+
 def test_a_circuit_that_opened_before_the_injection_is_not_blamed_on_the_fault():
     run, truth = load_run("degradation")
     injected, _undone = truth.faults[0]
