@@ -61,7 +61,7 @@ def test_a_good_run_is_met() -> None:
     assert "service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10\u202fms (" in formats.render(
         summary, "text"
     )
-    assert "más de 2 peticiones seguidas, o de más de 10\u202fms." in formats.render(summary, "html")
+    assert "más de 2 peticiones seguidas: una caída rara, de más de 10\u202fms," in formats.render(summary, "html")
 
 
 def test_requests_with_unknown_outcomes_do_not_refute_a_requirement() -> None:
