@@ -26,6 +26,8 @@ def store_answers(checks: Sequence[Check], results: Results, trace: Trace) -> li
 
     A check that the monitor has already given up as unanswered is left out.
     """
+    if not checks:  # a tactic has dropped them all
+        return []
     outcomes, is_new = retry_with_backoff(lambda: results.settle(checks))
     newly_ended = list(compress(outcomes, is_new))
     trace(newly_ended)

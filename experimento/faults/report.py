@@ -241,6 +241,8 @@ def _explain_requirement(item: RequirementResult, summary: Summary) -> str:
         remedy = _(
             "para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]"
         )
+        if "experiment" not in summary["run"]["plan"]:  # the suite's own faults have no file
+            remedy = _("para enviar más durante el fallo, aumente --rate o use --repeat")
         return f"{item['reason']}; {remedy}"
     detection = summary.get("detection")
     return item["reason"].removesuffix(f"; {detection['stopped']}") if detection else item["reason"]
@@ -317,7 +319,7 @@ def _iter_shortfalls(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     }
     failed_conditions = fault_run.shortfalls
     if fault_run.exit is Exit.BROKEN and "accounting" not in failed_conditions:
-        yield _name_accounting_problem(fault_run)
+        yield ": ".join(filter(None, (_name_accounting_problem(fault_run), result.summary.get("cause"))))
     yield from (_(SHORTFALLS[name], **figures) for name in failed_conditions)
 
 

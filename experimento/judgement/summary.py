@@ -238,6 +238,8 @@ def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_f
     comparison = compare_answers(run, measures)
     if comparison and comparison.shares:
         masked["unavailable"] = comparison.shares
+    elif comparison and not masked["doubt"]:
+        masked["doubt"] = comparison.doubt
     if run.observations is not None:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked

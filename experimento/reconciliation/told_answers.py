@@ -19,7 +19,7 @@ from experimento.runs.trails import Trail
 
 _BATCH = 1_000  # results in one round trip
 _SAMPLES = 20
-_WITNESS = "GET /status/<id>"
+CLIENT_WITNESS = "GET /status/<id>"
 _ANSWERS = (Status.AVAILABLE, Status.UNAVAILABLE)
 
 
@@ -67,7 +67,7 @@ def apply_told_answers(reconciliation: dict[str, Any], trails: dict[str, Trail],
                 told=told_status.text,
                 logged=Status(logged_status).text,
             )
-            sample = {"id": check_id, "hop": int(Hop.RECEIVED), "detail": detail, "witness": _WITNESS, "count": 1}
+            sample = {"id": check_id, "hop": int(Hop.RECEIVED), "detail": detail, "witness": CLIENT_WITNESS, "count": 1}
             altered["samples"].append(sample)
     if altered["count"] > earlier_count:
         note = _(

@@ -217,7 +217,7 @@ def _size_longer_run(judgement: Judgement, succeeded: Flags, target: float) -> J
         length = last - first + 1
         misses = count_spent_budgets(rate.failed, target) > 1
         is_lone = np.count_nonzero(~succeeded[first : last + 1]) >= _DOMINANT * failures
-        if is_lone and misses:
+        if is_lone and misses and not _has_subsided(~succeeded[first : last + 1]):
             # An overload does not end, while one finished outage says nothing about how often they occur.
             if more := _count_requests_to_refute(succeeded, first, last, target):
                 return replace(judgement, more=more, is_ongoing=True)
@@ -237,6 +237,12 @@ def _find_main_outage(failed: Flags, pause: float) -> tuple[int, int]:
     indices = np.flatnonzero(failed)
     largest = max(np.split(indices, np.flatnonzero(np.diff(indices) > pause) + 1), key=len)
     return int(largest[0]), int(largest[-1])
+
+
+def _has_subsided(failed: Flags) -> bool:
+    """Return whether a group of failures is an outage followed by ordinary failures, such as the receptor's 10 %."""
+    last_quarter = failed[len(failed) * 3 // 4 :]
+    return bool(last_quarter.mean() < failed.mean() / 2)
 
 
 def _count_requests_to_refute(succeeded: Flags, first: int, last: int, target: float) -> int | None:

@@ -10,6 +10,7 @@ from comun.installation import shell_join
 from comun.quoting import join_masked
 from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
+from experimento.reconciliation.told_answers import CLIENT_WITNESS
 from experimento.reports.advice import build_open_load_command
 from experimento.runs.records import Record
 from experimento.stats.requirements import MetricKind, parse_requirement
@@ -43,10 +44,13 @@ def describe_next_step(
         return _advise_after_failure(summary, order, file, words, records)
     if summary["exit"] == Exit.MET:
         return _("Para probarlo con fallos: python -m experimento faults list{options}", options=file)
-    return _advise_after_mismatch(order, file)
+    return _advise_after_mismatch(summary, order, file)
 
 
-def _advise_after_mismatch(order: RunSpec, file: str) -> str:
+def _advise_after_mismatch(summary: Summary, order: RunSpec, file: str) -> str:
+    altered = summary["accounting"]["altered"]["samples"] if summary["accounting"] else []
+    if any(sample.get("witness") == CLIENT_WITNESS for sample in altered):
+        return ""  # the report lists them; `verify` reads only the files, and would find nothing
     if order.system.is_suite:
         return _("Para ver cuáles: python -m experimento verify")
     return _("Para ver cuáles: python -m experimento account{options}", options=file) if order.system.journals else ""

@@ -31,7 +31,10 @@ def check_case(case, folder, stored_name=""):
 
 @pytest.mark.parametrize(("name", "code"), [("degradation", Exit.MET), ("only-logged", Exit.BROKEN)])
 def test_a_degradation_passes_only_if_clients_get_its_answers(tmp_path, name, code):
-    assert check_case(NAMED_CASES[name], tmp_path).code == code
+    live = check_case(NAMED_CASES[name], tmp_path)
+
+    assert live.code == code
+    assert "experimento verify" not in live.output  # it would find nothing: the files agree with the ledger
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ import socket
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from http import HTTPStatus
@@ -138,8 +139,27 @@ class MonitorApi:
 
     def read_checks(self, ids: Sequence[str]) -> dict[str, Trail | None]:
         """Return the trail of each check, or None for one that the monitor does not know. Raises HttpError."""
+        return {check_id: _parse_check(check_id, response) for check_id, response in self._fetch_checks(ids).items()}
+
+    def read_ended_statuses(self, ids: Sequence[str]) -> dict[str, Status]:
+        """Return what a client is told of checks that have ended. Raises HttpError.
+
+        A view that raises, or that still says "in flight", leaves its client unanswered. A refusal such as 429 may be
+        due to this burst of requests, so that check is left out.
+        """
+        statuses = {}
+        for check_id, response in self._fetch_checks(ids).items():
+            if response.status in (HTTPStatus.INTERNAL_SERVER_ERROR, HTTPStatus.ACCEPTED):
+                statuses[check_id] = Status.UNANSWERED
+            with suppress(HttpError):
+                trail = _parse_check(check_id, response)
+                if trail is not None and trail.status is not None:
+                    statuses[check_id] = Status(trail.status)
+        return statuses
+
+    def _fetch_checks(self, ids: Sequence[str]) -> dict[str, Response]:
         responses = self._fetch([f"/status/{quote(check_id, safe='')}" for check_id in ids], _SLOW_TIMEOUT)
-        return {check_id: _parse_check(check_id, response) for check_id, response in zip(ids, responses, strict=True)}
+        return dict(zip(ids, responses, strict=True))
 
     def target(self, name: str) -> dict[str, Any]:
         """Return a target's `state`, `interval` and other fields. Raises HttpError."""

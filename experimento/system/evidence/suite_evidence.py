@@ -168,11 +168,9 @@ class SuiteEvidence:
         statuses = read_stored_statuses(store.connect(suite.store), ids)
         if not any(name.startswith("monitor/") for name in self._list_running_edits()):
             return statuses
-        step = 1 + len(ids) // _MOST_ASKED
+        step = 1 + len(statuses) // _MOST_ASKED
         with suppress(HttpError):
-            for check_id, trail in self.api.read_checks(ids[::step]).items():
-                if trail is not None and trail.status is not None:
-                    statuses[check_id] = Status(trail.status)
+            statuses |= self.api.read_ended_statuses(list(statuses)[::step])
         return statuses
 
     def _find_deadline(self) -> float:

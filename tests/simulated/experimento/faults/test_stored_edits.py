@@ -68,6 +68,12 @@ def test_a_circuit_that_opened_before_the_injection_is_not_blamed_on_the_fault()
     assert "antes del fallo ya había rachas" in result["reason"]
 
 
+def test_the_usual_bad_answers_after_a_fault_are_no_ongoing_outage():
+    run, _truth = load_run("10")  # `receptor-down`, with `reported>=85%`
+
+    assert not any("pleno corte" in result["reason"] for result in judge(run)["requirements"])
+
+
 def test_each_drawn_edit_still_fits_its_file():
     edits = [draw_case(seed).edit for seed in range(40)]
     for edit in edits:
