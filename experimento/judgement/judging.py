@@ -34,6 +34,7 @@ from experimento.judgement.measures import (
 )
 from experimento.judgement.models import Accounting, RequirementResult
 from experimento.judgement.requirements import decide_count, make_result
+from experimento.judgement.unmeasured import withhold_figures
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
@@ -322,7 +323,9 @@ def _doubt_answers(item: Item, doubt: str) -> Item:
     if not doubt or item["verdict"] == Verdict.NOT_MET:
         return item
     reason = f"{item['reason']}; {doubt}"
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "observed": None, "groups": None}
+    doubted: Item = {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+    withhold_figures(doubted, "observed")
+    return doubted
 
 
 def _judge_served_during_faults(
