@@ -1,8 +1,8 @@
 """Estimate the error rates of `compare_two_runs` on seeded simulations of single runs, repeated runs and histories.
 
-    python benchmarks/simulate_comparison.py [single | several | history]
+    python benchmarks/simulate_comparison.py [single | several | shares | history]
 
-All three take a few minutes on two cores. The test suite runs the same functions with fewer repetitions.
+Together they take a few minutes on two cores. The test suite runs the same functions with fewer repetitions.
 """
 
 import sys
@@ -20,6 +20,7 @@ from benchmarks.simulate_verdicts import shown
 from experimento.comparison.history import split_history
 from experimento.comparison.repetition import collect_figures, compare_runs
 from experimento.comparison.two_runs import compare_two_runs
+from experimento.judgement.measures import Measures
 
 SEED = 20_242
 PAIRS = 1_000
@@ -50,6 +51,12 @@ SEVERAL: tuple[Several, ...] = (
     (0.05, 0.0, "independent", 10),
 )
 HISTORY: tuple[History, ...] = ((0.0, 0.0), (0.02, 0.0), (0.05, 0.0), (0.05, 0.5))
+Shares = tuple[float, float, float, int]  # the share before and after, run-to-run scatter of its log odds, runs a side
+SHARES: tuple[Shares, ...] = (
+    *((share, share, scatter, 3) for share in (0.9, 0.99) for scatter in (0.0, 0.5, 1.0)),
+    *((0.9, 0.9, 1.0, 10), (0.9, 0.999, 0.0, 3), (0.9, 0.999, 0.5, 3), (0.9, 0.99, 0.0, 3)),
+    *((0.9, 0.95, 0.0, 3), (0.9, 0.95, 0.0, 5)),
+)
 
 
 @dataclass(frozen=True)
@@ -84,8 +91,26 @@ def seen(
     return found / pairs
 
 
+def count_share_changes(rng: np.random.Generator, pairs: int, case: Shares) -> int:
+    """Count the comparisons in which the reported availability differs."""
+    before, after, scatter, runs = case
+    changes = 0
+    for _ in range(pairs):
+        first, second = ([_draw_answers(rng, share, scatter) for _ in range(runs)] for share in (before, after))
+        changes += any(figure.change.is_real for figure in compare_runs(first, second))
+    return changes
+
+
+def _draw_answers(rng: np.random.Generator, share: float, scatter: float, requests: int = 400) -> Measures:
+    """Simulate a run without latencies, in which every request is served."""
+    odds = share / (1 - share) * _factor(rng, scatter)
+    times = np.arange(requests, dtype=np.int64)
+    served = np.ones(requests, bool)
+    return Measures(times, times, times, served, served, served, rng.random(requests) < odds / (1 + odds), {})
+
+
 def _factor(rng: np.random.Generator, scatter: float) -> float:
-    """Draw a log-normal speed factor for a whole run."""
+    """Draw a log-normal factor for a whole run."""
     return float(np.exp(rng.normal(0, scatter)))
 
 
@@ -130,6 +155,15 @@ def several_row(case: Several) -> str:
     return f"| {scatter:.0%} | {memory:g} | {failures} | {runs} | {' | '.join(cells)} |"
 
 
+def shares_row(case: Shares) -> str:
+    """Return one row of the table of shares."""
+    before, after, scatter, runs = case
+    rng = np.random.default_rng([SEED, *(int(1_000 * number) for number in case)])
+    pairs = 5 * PAIRS
+    changes = count_share_changes(rng, pairs, case)
+    return f"| {before:.1%} | {after:.1%} | {scatter:g} | {runs} | {shown(changes / pairs, pairs)} |"
+
+
 def history_row(case: History) -> str:
     """Return one row of the table of histories."""
     scatter, memory = case
@@ -141,7 +175,7 @@ def history_row(case: History) -> str:
     return f"| {scatter:.0%} | {memory:g} | {' | '.join(shown(cell, HISTORIES) for cell in cells)} |"
 
 
-TABLES: dict[str, tuple[str, Callable[..., str], tuple[Single, ...] | tuple[Several, ...] | tuple[History, ...]]] = {
+TABLES: dict[str, tuple[str, Callable[..., str], tuple[Single | Several | Shares | History, ...]]] = {
     "single": (
         "| memory of the latencies | scatter of the runs | failures | requests | **differ (A/A)** "
         "| 10 % slower: seen | 20 % | 50 % |",
@@ -154,6 +188,7 @@ TABLES: dict[str, tuple[str, Callable[..., str], tuple[Single, ...] | tuple[Seve
         several_row,
         SEVERAL,
     ),
+    "shares": ("| before | after | scatter of the log odds | runs a side | differ |", shares_row, SHARES),
     "history": (
         "| scatter of the runs | memory of the runs | **false alarms (A/A)** | 10 % slower: at the right run "
         "| give or take one | 20 %: at the right run | give or take one |",

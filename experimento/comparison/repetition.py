@@ -1,117 +1,126 @@
-"""Compare two groups of repeated runs. Each run is one observation, so run-to-run noise is accounted for."""
+"""Decide which figures changed between two groups of repeated runs, such as three before an edit and three after.
+
+`cli/compare.py` reads the runs and calls `compare_runs`. `report.py` and `page.py` then show the figures it returns.
+With one run a side, `two_runs.py` does this job instead.
+
+Each run counts as one observation, because runs of the same system differ by themselves. Medians of 50, 51 and 49 ms
+against 60, 61 and 59 ms are a change. Medians of 30, 50 and 70 ms against 40, 60 and 80 ms may be chance.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
-from math import inf, isfinite, sqrt
+from dataclasses import replace
+from math import inf
 
 import numpy as np
 
+from experimento.comparison.t_tests import run_arcsine_test, run_welch_test
 from experimento.comparison.two_runs import RANKS, Change, Figure, extract_columns
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import END_TO_END, GET, pick_percentile
-from experimento.stats.intervals import Floats, Interval
 
-Key = tuple[str, str | None]  # subject and percentile of a figure; the percentile is None for a rate
+Key = tuple[str, str | None]  # a figure's subject and percentile: ("GET", "p50"), or ("service", None) for a share
 Figures = Mapping[Key, Sequence[float]]  # each figure's values, one per run that has it
 
 MIN_RUNS = 3  # runs per side: two give too poor an estimate of the variance
-POWER = 0.8
-_TAIL = ("p99", "p99.9")
-# The family-wise error rate of 5 % is split among the primary figures; the others are gated by those.
-_BODY_ALPHA = 0.025
-_TAIL_ALPHA = 0.01
-_SERVICE_ALPHA = 0.01
-_REPORTED_ALPHA = 0.005
+_BODY = ("p50", "p90", "p95")  # the latency of ordinary requests
+_TAIL = ("p99", "p99.9")  # the latency of the slowest ones
+
+# A test's alpha is its chance of a false alarm. These four add up to 5 %.
+_SHARE_ALPHAS = {"service": 0.01, "reported": 0.005}
+_LATENCY_ALPHAS: dict[tuple[str, ...], float] = {_BODY: 0.025, _TAIL: 0.01}
 
 
 def compare_runs(before: Sequence[Measures], after: Sequence[Measures]) -> list[Figure]:
-    """Compare the per-run figures with Welch's t test (1947), at a family-wise error rate of 5 %.
+    """Return each figure with its change. If the system is the same, 19 of 20 comparisons find no change at all."""
+    values = _collect_comparable_figures([*before, *after])
+    figures = {key: _test_figure(key, values, before, after) for key in values}
+    primary_stage = get_primary_stage(values)
+    return [_dismiss_if_isolated(figure, figures, primary_stage) for figure in figures.values()]
 
-    The error is split among service availability, reported availability, and the end-to-end p50 and p99 (those of the
-    GET in unreconciled runs). Each further end-to-end percentile is tested at the same level, only if the preceding one
-    is significant (fixed-sequence test, Maurer 1995). Hop percentiles are tested only if their primary percentile is
-    significant, and share its error level.
+
+def _collect_comparable_figures(runs: Sequence[Measures]) -> Figures:
+    """Return the values of the figures that can be compared, in the order of the runs."""
+    figures_by_run = [collect_figures([run]) for run in runs]
+    common = select_common_figures(figures_by_run)
+    for run, own_figures in zip(runs, figures_by_run, strict=True):
+        if run.is_unjudged:  # nobody knows how its requests ended, so a missing latency is unknown and not infinite
+            common = {key: values for key, values in common.items() if key in own_figures}
+    return common
+
+
+def _test_figure(key: Key, values: Figures, before: Sequence[Measures], after: Sequence[Measures]) -> Figure:
+    """Test one figure by itself. It has changed if the interval of the difference excludes 0, as [+8; +12] ms does."""
+    subject, rank = key
+    values_before = np.array(values[key][: len(before)])
+    values_after = np.array(values[key][len(before) :])
+    if rank is None:
+        smallest_sample = min(_count_sample(run, subject) for run in (*before, *after))
+        interval, detectable = run_arcsine_test(values_before, values_after, _SHARE_ALPHAS[subject], smallest_sample)
+    else:
+        interval, detectable = run_welch_test(values_before, values_after, _choose_latency_alpha(subject, rank, values))
+    return Figure(
+        subject,
+        rank,
+        before=float(values_before.mean()),
+        after=float(values_after.mean()),
+        difference=interval,
+        change=Change.of(subject, interval),
+        detectable=detectable,
+        request=after[0].request,
+    )
+
+
+def _count_sample(run: Measures, share: str) -> int:
+    """Return what a share is out of. With 400 requests and 350 answers, `service` is of 400 and `reported` of 350."""
+    return int(run.answered.sum()) if share == "reported" else len(run.intended)
+
+
+def _choose_latency_alpha(stage: str, rank: str, values: Figures) -> float:
+    """Return the alpha of a percentile. The primary stage gets that of its group whole, and the others divide it.
+
+    The end-to-end p99 gets 1 %. Six other stages with two tail percentiles each get a twelfth of that.
     """
-    runs = [*before, *after]
-    common = select_common_figures([collect_figures([run]) for run in runs])
-    for unjudged in (collect_figures([run]) for run in runs if run.is_unjudged):  # what it lacks is not infinite
-        common = {key: values for key, values in common.items() if key in unjudged}
-    primary_stage = get_primary_stage(common)
-    other_stages = len({subject for subject, rank in common if rank and subject != primary_stage})
-    significant: dict[
-        tuple[bool, bool], bool
-    ] = {}  # (is tail, is primary rather than latest in sequence) → significant
-    requests = min(len(run.intended) for run in (*before, *after))
-    figures = []
-    for (subject, rank), values in sorted(
-        common.items(), key=lambda item: item[0][0] != primary_stage
-    ):  # primary stage first
-        is_tail = rank in _TAIL
-        number = sum(name in _TAIL for name in RANKS) if is_tail else len(RANKS) - len(_TAIL)
-        alpha = _TAIL_ALPHA if is_tail else _BODY_ALPHA
-        is_testable = True
-        if rank is None:
-            alpha = _SERVICE_ALPHA if subject == "service" else _REPORTED_ALPHA
-        elif subject == primary_stage:
-            is_testable = significant.get((is_tail, False), True)
-        else:
-            alpha = alpha / max(1, other_stages * number)
-            is_testable = significant.get((is_tail, True), False)
-        values_before = np.array(values[: len(before)])
-        values_after = np.array(values[len(before) :])
-        least = [
-            _compute_sampling_variance(side, requests) if rank is None else 0.0
-            for side in (values_before, values_after)
-        ]
-        interval, detectable = run_welch_test(values_before, values_after, alpha, least)
-        change = Change.of(subject, interval)
-        if change.is_real and not is_testable:
-            change = Change.NONE
-        if rank and subject == primary_stage:
-            significant.setdefault((is_tail, True), change.is_real)
-            significant[is_tail, False] = change.is_real
-        means = float(values_before.mean()), float(values_after.mean())
-        figures.append(Figure(subject, rank, *means, interval, change, detectable, after[0].request))
-    return sorted(figures, key=lambda figure: list(common).index((figure.subject, figure.rank)))
+    group = _get_group(rank)
+    primary_stage = get_primary_stage(values)
+    if stage == primary_stage:
+        return _LATENCY_ALPHAS[group]
+    stages = {subject for subject, percentile in values if percentile}
+    other_stages = stages - {primary_stage}
+    return _LATENCY_ALPHAS[group] / (len(other_stages) * len(group))
 
 
-def run_welch_test(
-    one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.0, 0.0)
-) -> tuple[Interval, float]:
-    """Return the interval for the difference of means, and the difference detectable with probability POWER.
-
-    `least` is a floor on each side's variance, such as the sampling variance of a rate. Both results are infinite if
-    any value is infinite, or if the variance is zero, which says nothing about the next run.
-    """
-    from scipy.special import stdtrit  # noqa: PLC0415
-
-    parts = [
-        max(float(side.var(ddof=1)), floor) / len(side) if np.isfinite(side).all() else inf
-        for side, floor in zip((one, other), least, strict=True)
-    ]
-    error = sqrt(sum(parts))
-    if not error or not isfinite(error):
-        return Interval(-inf, inf), inf
-    degrees = sum(parts) ** 2 / sum(part**2 / (len(side) - 1) for part, side in zip(parts, (one, other), strict=True))
-    change = float(other.mean() - one.mean())
-    critical_value = float(-stdtrit(degrees, alpha / 2))
-    return Interval(change - critical_value * error, change + critical_value * error), (
-        critical_value + float(stdtrit(degrees, POWER))
-    ) * error
+def _dismiss_if_isolated(figure: Figure, figures: Mapping[Key, Figure], primary_stage: str) -> Figure:
+    """Count a change as none unless its prerequisites changed too. Among 37 figures, one often differs by chance."""
+    if not figure.change.is_real:
+        return figure
+    changed = {key for key, other in figures.items() if other.change.is_real}
+    if changed.issuperset(_list_prerequisites(figure, primary_stage)):
+        return figure
+    return replace(figure, change=Change.NONE)
 
 
-def _compute_sampling_variance(shares: Floats, requests: int) -> float:
-    """Return the sampling variance of a rate. Laplace smoothing keeps it above zero at 100 %."""
-    share = (float(shares.mean()) * requests + 1) / (requests + 2)
-    return share * (1 - share) / max(1, requests)
+def _list_prerequisites(figure: Figure, primary_stage: str) -> list[Key]:
+    """Return the figures that must change for this one to count (fixed-sequence test, Maurer 1995)."""
+    if figure.rank is None:  # a share stands alone
+        return []
+    group = _get_group(figure.rank)
+    if figure.subject != primary_stage:  # a hop's p95 needs the end-to-end p50, and its p99.9 the end-to-end p99
+        return [(primary_stage, group[0])]
+    lower_ranks = group[: group.index(figure.rank)]  # the end-to-end p95 needs its own p50 and p90
+    return [(primary_stage, rank) for rank in lower_ranks]
+
+
+def _get_group(rank: str) -> tuple[str, ...]:
+    return _TAIL if rank in _TAIL else _BODY
 
 
 def get_primary_stage(figures: Figures) -> str:
-    """Return the primary stage: end to end, or the GET for unreconciled runs."""
+    """Return the stage whose latency matters most: end to end, or the GET if only the client's view is known."""
     return END_TO_END if any(subject == END_TO_END for subject, _ in figures) else GET
 
 
 def collect_figures(runs: Iterable[Measures]) -> dict[Key, list[float]]:
-    """Return each figure's value in each run that has it."""
+    """Return each figure's value in each run that has it, such as {("service", None): [0.99, 1.0, 0.98]}."""
     figures: dict[Key, list[float]] = {}
     for run in runs:
         shares, times = extract_columns(run)
@@ -126,7 +135,12 @@ def collect_figures(runs: Iterable[Measures]) -> dict[Key, list[float]]:
 
 def select_common_figures(runs: Sequence[Figures]) -> dict[Key, list[float]]:
     """Return the figures that all runs have. A run that served nothing gets infinite latencies."""
-    served = [run for run in runs if run.get(("service", None), [0])[0]] or runs
-    common = [key for key in served[0] if all(key in run for run in served)]
-    keys = [key for key in common if key[1] or all(key in run for run in runs)]
-    return {key: [run.get(key, [inf])[0] for run in runs] for key in keys}
+    serving_runs = [run for run in runs if any(run.get(("service", None), ()))]
+    timed_runs = serving_runs or runs
+    common = {}
+    for key in timed_runs[0]:
+        _subject, rank = key
+        required_in = timed_runs if rank else runs  # a missing latency can stand as infinite, but a share cannot
+        if all(key in run for run in required_in):
+            common[key] = [run[key][0] if key in run else inf for run in runs]
+    return common
