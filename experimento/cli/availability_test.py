@@ -102,6 +102,7 @@ class AvailabilityTest:
 
     def print_verdict(self) -> Exit:
         """Print the verdict with its interval, the report's path and the next command. Return the exit code."""
+        from experimento.comparison.suggestion import suggest_comparison  # noqa: PLC0415
         from experimento.reports.run_report import list_brief_lines  # noqa: PLC0415 as above
         from experimento.workload.next_step import describe_next_step  # noqa: PLC0415
 
@@ -118,6 +119,8 @@ class AvailabilityTest:
         records = done.attack.records
         if step := describe_next_step(done.summary, self._order, "python test_monitor.py", sys.argv[1:], records):
             echo(step)
+        if suggestion := suggest_comparison(done.folder):
+            echo(suggestion)
         return done.exit
 
     def _explain_disagreement(self) -> str:

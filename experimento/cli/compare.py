@@ -1,14 +1,20 @@
 """`python -m experimento compare`: compare two runs, two groups of runs, or a folder of runs over time."""
 
+import json
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
 import click
+from click.core import ParameterSource
 
-from comun.errors import AccessDenied
+from comun import files
+from comun.errors import AccessDenied, ConfigurationError
+from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, _, use_language
+from comun.quoting import join_masked
+from comun.reasons import reason
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
@@ -18,18 +24,22 @@ from experimento.comparison import report as comparison_report
 from experimento.comparison.comparability import Aspect
 from experimento.comparison.folder import read_history
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes
-from experimento.comparison.repetition import MIN_RUNS, compare_runs
-from experimento.comparison.two_runs import Change, compare_two_runs, find_undecided
+from experimento.comparison.page import render_page
+from experimento.comparison.repetition import MIN_RUNS
+from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
+from experimento.comparison.two_runs import Change, find_undecided
 from experimento.exits import Exit
-from experimento.judgement.measures import measure_run
+from experimento.judgement.accounting import account_for_checks
 from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
-from experimento.output.terminal import echo, make_painter, measure_width
+from experimento.output.terminal import echo, make_painter, measure_width, shorten_path
 from experimento.reports import formats as report
-from experimento.runs import records, run_folder
+from experimento.runs import records
 from experimento.runs.run_folder import Run
 
 _LONGEST = 4_000  # maximum characters per message
+_FORMATS = (*comparison_report.FORMATS, "html")
+_PAGE = "compare.html"
 _AFTER = "experimento.after"  # context key: the number of arguments after `--`
 
 
@@ -37,8 +47,8 @@ class _AspectChoice(Choice):
     """An aspect name in any supported language, so that scripts keep working when the language changes."""
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        for language in LANGUAGES:
-            with use_language(language):
+        for code in LANGUAGES:
+            with use_language(code):
                 known = {aspect.text: aspect.value for aspect in Aspect}
             if value in known:
                 return known[value]
@@ -57,6 +67,9 @@ class _TwoSidedCommand(localized.Command):
 @localized.command(
     cls=_TwoSidedCommand,
     help=N_("""Compara dos ejecuciones, A y B, o varias por lado: disponibilidad y cada percentil, por salto.
+
+    Escribe también compare.html en la carpeta de B: la página del antes y el después. A y B pueden ser carpetas de
+    «faults run», que se comparan fallo por fallo.
 
     Con una ejecución por lado, señala las diferencias que el muestreo no explica, pero no las califica de peores,
     porque se desconoce la variación entre ejecuciones. Con tres o más por lado, o dos carpetas que las contengan, cada
@@ -87,7 +100,7 @@ class _TwoSidedCommand(localized.Command):
     """),
 )
 @localized.argument("runs", metavar="A... [--] B...", type=click.Path(path_type=Path), nargs=-1, required=True)
-@format_option(comparison_report.FORMATS)
+@format_option(_FORMATS)
 @localized.option(
     "--changed",
     multiple=True,
@@ -100,7 +113,7 @@ class _TwoSidedCommand(localized.Command):
 @localized.option(
     "--all", "shows_all", is_flag=True, help=N_("En una terminal, muestra también las cifras que no difieren.")
 )
-@file_option(comparison_report.FORMATS)
+@file_option(_FORMATS)
 @click.pass_context
 def command(
     ctx: click.Context,
@@ -113,38 +126,87 @@ def command(
     shows_all: bool = False,
 ) -> Exit:
     allowed = set(Aspect) if anyway else {Aspect(item) for item in changed}
-    if len(runs) == 1 and len(history := _expand_folders(runs)) > 1:
-        return _report_history(history, allowed, form, out)
     if len(runs) == 1:
-        raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=runs[0]))
+        return _report_history(runs[0], allowed, form, out)
     split = len(runs) - ctx.meta.get(_AFTER, len(runs) // 2)
-    before = _expand_folders(runs[:split])
-    after = _expand_folders(runs[split:])
+    before = find_runs_by_fault(runs[:split])
+    after = find_runs_by_fault(runs[split:])
     if _AFTER not in ctx.meta and len(runs) != 2:
         raise click.UsageError(_("Separe los dos lados con --: compare A1 A2 A3 -- B1 B2 B3."))
-    single = len(before) == len(after) == 1
-    if not single and min(len(before), len(after)) < MIN_RUNS:
-        raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=MIN_RUNS))
-    sides = [[run_folder.read_run(path) for path in side] for side in (before, after)]
-    all_runs = [run for side in sides for run in side]
+    comparisons = _compare_common_faults(before, after)
+    omission = _warn_omitted({*before, *after} - {comparison.fault_name for comparison in comparisons})
+    if not comparisons:
+        return Exit.INCOMPARABLE
+    all_runs = [run for comparison in comparisons for run in comparison.runs]
     if denied := [run.name for run in all_runs if records.is_denied(run.records)]:
         raise AccessDenied(_("Se denegaron todas las peticiones (401 o 403) en: {names}.", names=", ".join(denied)))
-    blocking = _report_differences(all_runs) - allowed
-    if blocking:
+    if blocking := _report_differences(comparisons) - allowed:
         _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
-    measured = [[measure_run(run) for run in side] for side in sides]
-    name_a, name_b = [", ".join(run.name for run in side) for side in (before, after)]
-    samples_before, samples_after = map(list, measured)
-    figures = (
-        compare_two_runs(samples_before[0], samples_after[0]) if single else compare_runs(samples_before, samples_after)
-    )
     is_cut = _warn_abandoned(all_runs)
     _warn_partly_read(all_runs)
-    folds = out is None and sys.stdout.isatty() and not shows_all
-    formats = comparison_report.FORMATS | {"text": partial(comparison_report.render_text, folds=folds)}
-    _write_report(formats, form, out, name_a, name_b, figures)
-    if names := [run.name for run in all_runs if has_unknowns(run)]:
+    _warn_broken(all_runs)
+
+    if form == "text" and out is None:
+        _print_with_page(comparisons, omission, runs[-1], shows_all=shows_all)
+    else:
+        _write_report(_render(comparisons, omission, form), form, out)
+    codes = {_decide_exit(comparison) for comparison in comparisons}
+    if Exit.NOT_MET in codes:
+        return Exit.NOT_MET
+    return Exit.INCONCLUSIVE if Exit.INCONCLUSIVE in codes or is_cut or omission else Exit.MET
+
+
+def _compare_common_faults(before: Mapping[str, list[Path]], after: Mapping[str, list[Path]]) -> list[RunComparison]:
+    common = [fault for fault in after if after[fault] and before.get(fault)]
+    sizes = [(len(before[fault]), len(after[fault])) for fault in common]
+    has_too_few = any(pair != (1, 1) and min(pair) < MIN_RUNS for pair in sizes)
+    if has_too_few or not (before and after):
+        raise click.UsageError(_("Hace falta una ejecución por lado, o al menos {n} por lado.", n=MIN_RUNS))
+    return [compare_folders(fault, before[fault], after[fault]) for fault in common]
+
+
+def _print_with_page(comparisons: Sequence[RunComparison], omission: str, last_path: Path, *, shows_all: bool) -> None:
+    """Write the page and print the tables. In a pipe, even with `2>&1`, the conclusion stays the last line."""
+    is_terminal = sys.stdout.isatty()
+    notice = _save_page(comparisons, omission, records.find_folder(last_path) / _PAGE)
+    if not is_terminal:
+        click.echo(notice, err=True)
+    folds = is_terminal and not shows_all
+    render = partial(comparison_report.render_text, paint=make_painter(), width=measure_width(), folds=folds)
+    click.echo("\n".join(render(*comparison.names, comparison.figures) for comparison in comparisons), nl=False)
+    if is_terminal:
+        click.echo(f"\n{notice}", err=True)
+
+
+def _save_page(comparisons: Sequence[RunComparison], omission: str, path: Path) -> str:
+    """Write the page. Return the line that says where it is, or why it is missing: the comparison stands without it."""
+    try:
+        files.replace(path, _render(comparisons, omission, "html"))
+    except OSError as exc:
+        return _(
+            "Aviso: no se pudo escribir {path} ({why}). Elija otro lugar con --out compare.html",
+            path=shorten_path(path),
+            why=reason(exc),
+        )
+    except ConfigurationError as exc:  # a stored requirement that this release cannot read
+        return _("Aviso: {warning}", warning=exc)
+    return _("Página del antes y el después: {path}", path=shorten_path(path))
+
+
+def _render(comparisons: Sequence[RunComparison], omission: str, form: str) -> str:
+    if form == "html":
+        return render_page(comparisons, omission, f"{language.command()} {join_masked(*sys.argv[1:])}")
+    render = comparison_report.FORMATS[form]
+    texts = {comparison.fault_name: render(*comparison.names, comparison.figures) for comparison in comparisons}
+    if form == "json" and list(texts) != [NO_FAULT]:
+        return json.dumps({"faults": {fault: json.loads(text) for fault, text in texts.items()}}, indent=1) + "\n"
+    return "\n".join(texts.values())
+
+
+def _decide_exit(comparison: RunComparison) -> Exit:
+    figures = comparison.figures
+    if names := [run.name for run in comparison.runs if has_unknowns(run)]:
         message = _(
             "No concluyente: de algunas peticiones no se sabe cómo o cuándo terminaron en {names}.",
             names=", ".join(names),
@@ -153,39 +215,69 @@ def command(
         return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
-    all_have_requests = all(len(sample.intended) for sample in (*samples_before, *samples_after))
+    all_have_requests = all(run.counted for run in comparison.runs)
     is_empty = not figures or not all_have_requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
-    return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) or is_cut else Exit.MET
+    return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) else Exit.MET
 
 
-def _report_history(paths: Sequence[Path], changed: set[Aspect], form: str, out: Path | None) -> Exit:
+def _report_history(folder: Path, changed: set[Aspect], form: str, out: Path | None) -> Exit:
+    paths = find_runs_by_fault([folder]).get(NO_FAULT, [])
+    if len(paths) < 2:
+        raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=folder))
+    if form == "html":  # a history has no page
+        if click.get_current_context().get_parameter_source("form") is ParameterSource.COMMANDLINE:
+            raise click.UsageError(_("La página necesita dos lados: compare ANTES DESPUÉS."))
+        form = "text"  # only the extension of --out asked for it, and gets a warning
     runs, changes = read_history(paths, changed | {Aspect.CODE})
     _warn_unknown(runs)
     if not changes:
         message = _("Hacen falta al menos {n} ejecuciones comparables, y hay {found}.", n=MIN_HISTORY, found=len(runs))
         echo(message, err=True)
         return Exit.INCOMPARABLE
-    _write_report(history_report.FORMATS, form, out, runs, changes)
+    if form == "text" and out is None:
+        click.echo(history_report.render_text(runs, changes, make_painter(), measure_width()), nl=False)
+    else:
+        _write_report(history_report.FORMATS[form](runs, changes), form, out, history_report.FORMATS)
     return Exit.NOT_MET if Change.WORSE in get_latest_changes(changes).values() else Exit.MET
 
 
-def _write_report(formats: Mapping[str, Callable[..., str]], form: str, out: Path | None, *arguments: object) -> None:
-    """Write the report to `out`, or to stdout (in colour for the text format)."""
-    if out is not None:
-        report.write_report(out, formats[form](*arguments))
-        warn_of_wrong_extension(out, form, formats)
+def _write_report(text: str, form: str, out: Path | None, formats: Collection[str] = _FORMATS) -> None:
+    if out is None:
+        click.echo(text, nl=False)
     else:
-        click.echo(formats[form](*arguments, *([make_painter(), measure_width()] if form == "text" else [])), nl=False)
+        report.write_report(out, text)
+        warn_of_wrong_extension(out, form, formats)
 
 
-def _report_differences(runs: Sequence[Run]) -> set[Aspect]:
+def _report_differences(comparisons: Sequence[RunComparison]) -> set[Aspect]:
     """Print the known and possible differences between the runs' conditions; return the aspects that differ."""
-    differences = comparability.find_differences(runs)
-    for aspect, values in differences.items():
-        echo(clean(f"{aspect.differs}: {'; '.join(values)}.", _LONGEST), err=True)
-    _warn_unknown(runs)
-    return set(differences)
+    aspect_by_line = {
+        f"{aspect.differs}: {'; '.join(values)}.": aspect
+        for comparison in comparisons
+        for aspect, values in comparability.find_differences(comparison.runs).items()
+    }
+    for line in aspect_by_line:
+        echo(clean(line, _LONGEST), err=True)
+    _warn_unknown([run for comparison in comparisons for run in comparison.runs])
+    return set(aspect_by_line.values())
+
+
+def _warn_omitted(faults: Collection[str]) -> str:
+    """Warn about the faults that only one side ran, and return the warning."""
+    if not faults:
+        return ""
+    names = ", ".join(fault or _("la carga sin fallos") for fault in sorted(faults))
+    warning = clean(_("Sin comparar, porque falta su ejecución en algún lado: {names}.", names=names), _LONGEST)
+    echo(warning, err=True)
+    return warning
+
+
+def _warn_broken(runs: Sequence[Run]) -> None:
+    for run in runs:
+        accounting = account_for_checks(run)
+        if accounting and not accounting["clean"]:
+            echo(_("Aviso: la contabilidad de {name} no cuadra; vea su informe.", name=clean(run.name)), err=True)
 
 
 def _warn_partly_read(runs: Sequence[Run]) -> None:
@@ -216,12 +308,3 @@ def _suggest_overrides(blocking: set[Aspect]) -> None:
     options = " ".join(f"--changed {aspect.text}" for aspect in Aspect if aspect in blocking)
     message = _("No se comparan. Si eso se cambió adrede: {options}. De todos modos: --anyway", options=options)
     echo(message, err=True)
-
-
-def _expand_folders(paths: tuple[Path, ...]) -> list[Path]:
-    """Return the run folders, replacing a folder of runs with the runs inside it. Raises UnreadableRun."""
-    folders: list[Path] = []
-    for folder in map(records.find_folder, paths):
-        inside = {path.parent.resolve() for path in folder.glob("*/records*.jsonl")}
-        folders += [folder] if any(folder.glob("records*.jsonl")) or not inside else sorted(inside)
-    return folders

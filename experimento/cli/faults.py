@@ -31,6 +31,7 @@ from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
 from experimento.cli.restart_question import confirm_borrowed_variables
+from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
 from experimento.faults import report, support
 from experimento.faults import sandbox as sandboxes
@@ -392,6 +393,8 @@ def _run_locked_faults(
     page = str(shorten_path(folder / "faults.html"))
     rerun = _build_rerun_command(results, load)
     print_document([report.build_answer(results, page, rerun, for_programs=measure_width() >= WIDE)])
+    if suggestion := suggest_comparison(folder):
+        echo(suggestion)
     return report.pick_worst_exit(results)
 
 

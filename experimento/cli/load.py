@@ -15,6 +15,7 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.load import build_load_model, choose_arrival_option, load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
+from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
@@ -102,4 +103,6 @@ def command(
     records = done.attack.records
     if not told and (step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:], records)):
         echo(step)
+    if not told and (suggestion := suggest_comparison(done.folder)):
+        echo(suggestion)
     return done.exit

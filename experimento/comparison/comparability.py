@@ -1,11 +1,11 @@
 """Detect differences in load, settings, code or machine that could confound a comparison of runs."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import StrEnum
 
 from comun.i18n.language import N_, _
 from experimento.judgement.wording import format_setting
-from experimento.reports.provenance import describe_commit, format_gibibytes
+from experimento.reports.provenance import LOCATION_SETTINGS, describe_commit, format_gibibytes
 from experimento.runs.models import Provenance
 from experimento.runs.run_folder import Run
 
@@ -56,13 +56,10 @@ _LOAD = {  # plan keys that define the load, with their labels
     "deadline": N_("plazo (s)"),
     "reconciled": N_("conciliada"),
 }
+_DIGEST = N_("huella del código")
 _WORDS = {
     **{"None": "—", "True": N_("sí"), "False": N_("no"), "closed": N_("cerrado"), "open": N_("abierto")},
     **{"constant": N_("a ritmo constante"), "poisson": N_("de Poisson")},
-}
-_LOCATION_SETTINGS = {  # settings that locate a suite without changing its behaviour
-    *("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "BROKER_PORT"),
-    *("MONITOR_HOST", "MONITOR_HOSTS", "MONITOR_PORT", "MONITOR_TOKEN"),
 }
 
 
@@ -71,12 +68,27 @@ def find_differences(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
 
     A value that a run did not record is not a difference; `find_unrecorded` reports those.
     """
-    absent = {Aspect.SETTINGS: _("por omisión")}  # label for a setting left at its default
-    by_aspect = {
-        aspect: _describe_differences([_read_aspect(run, aspect) for run in runs], absent.get(aspect, ""))
-        for aspect in Aspect
-    }
-    return {aspect: values for aspect, values in by_aspect.items() if values}
+    differences: dict[Aspect, list[str]] = {}
+    for aspect, label, values in _iter_differing_values(runs):
+        differences.setdefault(aspect, []).append(f"{label} {' ≠ '.join(_list_distinct(values))}")
+    return differences
+
+
+def list_changes(before: Sequence[Run], after: Sequence[Run]) -> list[str]:
+    """Return what changed from one side to the other, such as "CHECK_DEADLINE: 30 → 2"."""
+    runs = [*before, *after]
+    edited_files = _list_edited_files(runs)
+    changes = [_("el código de {files}", files=", ".join(edited_files))] if edited_files else []
+    has_one_commit = len({_get_provenance(run).get("commit") for run in runs}) == 1
+    for _aspect, label, values in _iter_differing_values(runs):
+        sides = [_list_distinct(values[: len(before)]), _list_distinct(values[len(before) :])]
+        is_digest = label == _(_DIGEST) or (label == _("versión") and has_one_commit)
+        is_mixed = max(map(len, sides)) > 1  # as when one of three runs "before" already had the edit
+        if edited_files and is_digest and not is_mixed:
+            continue  # the names of the files say it better
+        old, new = (" ≠ ".join(side) or "—" for side in sides)
+        changes.append(f"{label}: {old} → {new}")
+    return changes
 
 
 def find_unrecorded(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
@@ -87,7 +99,7 @@ def find_unrecorded(runs: Sequence[Run]) -> dict[Aspect, list[str]]:
 
 def _read_aspect(run: Run, aspect: Aspect) -> dict[str, str] | None:
     """Return a run's values for an aspect by label, with "" for a missing value; None if it recorded nothing."""
-    return _READERS[aspect](run, run.plan.get("made_with") or {})
+    return _READERS[aspect](run, _get_provenance(run))
 
 
 def _is_complete(recorded: Mapping[str, str] | None) -> bool:
@@ -103,14 +115,19 @@ def _read_load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
 def _read_settings(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     settings = made_with.get("settings")
     return (
-        None if settings is None else {name: text for name, text in settings.items() if name not in _LOCATION_SETTINGS}
+        None if settings is None else {name: text for name, text in settings.items() if name not in LOCATION_SETTINGS}
     )
 
 
 def _read_code(_run: Run, made_with: Provenance) -> dict[str, str] | None:
     if not made_with:
         return None
-    return {_("versión"): describe_commit(made_with) if made_with.get("commit") else "", **_read_versions(made_with)}
+    code = {}
+    if made_with.get("commit"):
+        code[_("versión")] = describe_commit(made_with)
+    if digest := made_with.get("code"):  # it identifies the code also outside git, and after `up --reload`
+        code[_(_DIGEST)] = digest
+    return (code or {_("versión"): ""}) | _read_versions(made_with)
 
 
 def _read_versions(made_with: Provenance) -> dict[str, str]:
@@ -138,12 +155,47 @@ _READERS: dict[Aspect, Callable[[Run, Provenance], dict[str, str] | None]] = {
 }
 
 
-def _describe_differences(recorded: Sequence[Mapping[str, str] | None], absent: str) -> list[str]:
-    """Describe each value that differs between the runs that recorded it. `absent` replaces a missing key."""
-    known = [run for run in recorded if run is not None]
-    names = dict.fromkeys(name for run in known for name in run)
-    by_name = {name: list(dict.fromkeys(filter(None, (run.get(name, absent) for run in known)))) for name in names}
-    return [f"{name} {' ≠ '.join(values)}" for name, values in by_name.items() if len(values) > 1]
+def _iter_differing_values(runs: Sequence[Run]) -> Iterator[tuple[Aspect, str, list[str]]]:
+    """Yield the aspect and label of each value that differs, with that value in each run; "" where it is unknown."""
+    for aspect in Aspect:
+        recorded = [_read_aspect(run, aspect) for run in runs]
+        if aspect is Aspect.SETTINGS:
+            services = _tabulate([_read_services(run) for run in runs], absent=_("ninguno"))
+            values_by_label = _tabulate(recorded, absent=_("por omisión")) | services
+        else:
+            values_by_label = _tabulate(recorded, absent="")
+        for label, values in values_by_label.items():
+            if len(_list_distinct(values)) > 1:
+                yield aspect, label, values
+
+
+def _tabulate(recorded: Sequence[Mapping[str, str] | None], absent: str) -> dict[str, list[str]]:
+    """Return each label's value in each run. `absent` replaces a missing key, unless the run recorded nothing."""
+    labels = dict.fromkeys(label for run in recorded for label in run or ())
+    return {label: ["" if run is None else run.get(label, absent) for run in recorded] for label in labels}
+
+
+def _list_distinct(values: Sequence[str]) -> list[str]:
+    return list(dict.fromkeys(filter(None, values)))
+
+
+def _read_services(run: Run) -> dict[str, str] | None:
+    made_with = _get_provenance(run)
+    if made_with.keys().isdisjoint({"services", "code"}):  # an earlier release may have had any
+        return None
+    return {_("servicio {name}", name=name): command for name, command in made_with.get("services", {}).items()}
+
+
+def _list_edited_files(runs: Sequence[Run]) -> list[str]:
+    """Return the files whose edit differs between the runs that recorded their code."""
+    recorded = [made_with for made_with in map(_get_provenance, runs) if made_with.get("code")]
+    diffs = [{edit["file"]: edit["diff"] for edit in made_with.get("edits", ())} for made_with in recorded]
+    files = sorted({file for by_file in diffs for file in by_file})
+    return [file for file in files if len({by_file.get(file) for by_file in diffs}) > 1]
+
+
+def _get_provenance(run: Run) -> Provenance:
+    return run.plan.get("made_with") or {}
 
 
 def _format_value(value: object) -> str:

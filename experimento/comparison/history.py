@@ -6,7 +6,7 @@ are then split recursively, as in E-divisive (Matteson and James 2014).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import compress, pairwise
 
 import numpy as np
@@ -29,6 +29,7 @@ class Stretch:
     size: int
     means: Mapping[Key, float]  # means of the primary figures; harmonic means for latencies
     changes: Mapping[Key, Change]  # changes from the previous stretch
+    ranges: Mapping[Key, Interval] = field(default_factory=dict)  # each figure's lowest and highest value
 
 
 def split_history(figures: Figures) -> list[Stretch]:
@@ -48,7 +49,8 @@ def split_history(figures: Figures) -> list[Stretch]:
         }
         changed = compress(keys, change_points.get(first, ()))
         changes = {key: _classify_change(key, means[key] - result[-1].means[key]) for key in changed}
-        result.append(Stretch(first, last - first, means, changes))
+        ranges = {key: Interval(min(figures[key][first:last]), max(figures[key][first:last])) for key in keys}
+        result.append(Stretch(first, last - first, means, changes, ranges))
     return result
 
 

@@ -33,7 +33,7 @@ def render_text(runs: Sequence[Run], found: Sequence[Stretch], paint: Paint = pl
     """Return the table of stretches and one sentence per change, with the last sentence coloured."""
     *earlier, last = _describe_changes(runs, found)
     titles, *rows = _iter_rows(runs, found)
-    sentences = Paragraph([_describe_scope(runs), *earlier, Styled(last, colour=_choose_colour(found))])
+    sentences = Paragraph([_describe_scope(runs, found), *earlier, Styled(last, colour=_choose_colour(found))])
     return terminal.render([Table(titles, rows, "<<>"), sentences], paint, width)
 
 
@@ -41,7 +41,7 @@ def build_document(runs: Sequence[Run], found: Sequence[Stretch]) -> Document:
     """Return the history as a pull request comment, headed by the latest change."""
     *earlier, last = map(Untrusted, _describe_changes(runs, found))
     titles, *rows = ([Untrusted(cell) for cell in row] for row in _iter_rows(runs, found))
-    return [Heading(last), Table(titles, rows, "<<>"), Paragraph([*earlier, _describe_scope(runs)])]
+    return [Heading(last), Table(titles, rows, "<<>"), Paragraph([*earlier, _describe_scope(runs, found)])]
 
 
 def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
@@ -64,7 +64,7 @@ def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
     document = {
         "stretches": stretches,
         "conclusion": _describe_changes(runs, found)[-1],
-        "scope": _describe_scope(runs),
+        "scope": _describe_scope(runs, found),
     }
     return json.dumps({**document, "text": render_text(runs, found)}, indent=1) + "\n"
 
@@ -129,11 +129,21 @@ def _choose_colour(stretches: Sequence[Stretch]) -> str:
     return "red" if Change.WORSE in get_latest_changes(stretches).values() else "green"
 
 
-def _describe_scope(runs: Sequence[Run]) -> str:
-    return _(
+def _describe_scope(runs: Sequence[Run], stretches: Sequence[Stretch]) -> str:
+    """Say how the runs were compared and, if nothing changed, how large a change their variation could hide."""
+    method = _(
         "{n} ejecuciones, de {first} a {last}; cada una cuenta como una observación. Entre historiales de un mismo "
         "sistema, en 19 de cada 20 no aparece ningún cambio.",
         n=count(len(runs)),
         first=clean(runs[0].name),
         last=clean(runs[-1].name),
     )
+    if len(stretches) > 1:
+        return method
+    request = _("Petición") if runs[-1].plan.get("request") else ""  # not the user's text, since this is not escaped
+    ranges = [
+        f"{to_plain(label_figure(key, request))} [{format_value(key, low)}; {format_value(key, high)}]"
+        for key, (low, high) in stretches[0].ranges.items()
+    ]
+    missed = _("Pudo pasar inadvertido un cambio dentro de lo que varían: {ranges}.", ranges="; ".join(ranges))
+    return f"{method} {missed}"

@@ -83,6 +83,11 @@ def build_document(before: str, after: str, figures: Sequence[Figure]) -> Docume
     ]
 
 
+def build_all_figures(figures: Sequence[Figure]) -> Document:
+    """Return the whole table, and how it was computed."""
+    return [_build_table(figures, _("Intervalo"), "<<>>>^<"), Paragraph([_describe_scope(figures)])]
+
+
 def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
     """Return the comparison for programs. Shares range from 0 to 1, times are in microseconds, and infinity is null."""
     rows = [
@@ -156,7 +161,17 @@ def _describe_scope(figures: Sequence[Figure]) -> Text:
     """Say how the figures were compared and, if nothing changed, what that does not rule out."""
     if not figures or find_undecided(figures) or any(figure.change.is_real for figure in figures):
         return _describe_method(figures)
-    return [_("Un cambio que quede dentro de su intervalo no se puede descartar."), " ", _describe_method(figures)]
+    sizes = [(_label(figure), " ", _format_interval(figure)) for figure in _select_main_figures(figures)]
+    caveat = _("Un cambio que quede dentro de su intervalo no se puede descartar.")
+    missed = interpolate(_("Pudo pasar inadvertido: {changes}."), changes=join("; ", sizes))
+    return join(" ", [caveat, missed, _describe_method(figures)])
+
+
+def _select_main_figures(figures: Sequence[Figure]) -> list[Figure]:
+    """Return the availabilities, and the p50 and p99 of the primary stage."""
+    stage = END_TO_END if any(figure.subject == END_TO_END for figure in figures) else GET
+    shares = [figure for figure in figures if figure.rank is None]
+    return shares + [figure for figure in figures if figure.subject == stage and figure.rank in ("p50", "p99")]
 
 
 def _describe_method(figures: Sequence[Figure]) -> Text:
@@ -168,16 +183,13 @@ def _describe_method(figures: Sequence[Figure]) -> Text:
             sure=percent(0.95),
             figures=_format_figure_count(figures),
         )
-    stage = END_TO_END if any(figure.subject == END_TO_END for figure in figures) else GET
-    leaders = [
-        figure for figure in figures if figure.rank in (None, "p50", "p99") and figure.subject in ("service", stage)
-    ]
+    leaders = _select_main_figures(figures)
     parts = [
-        (_label(leader), f" ±{_format_difference(leader, leader.detectable or inf).lstrip('+')}") for leader in leaders
+        (_label(leader), f" ±{format_difference(leader, leader.detectable or inf).lstrip('+')}") for leader in leaders
     ]
     template = _(
-        "Cada ejecución cuenta como una observación (Welch); en conjunto, un {error} de error sobre {figures}. Cambio "
-        "que se vería cuatro de cada cinco veces: {changes}."
+        "Cada ejecución cuenta como una observación (Welch); en conjunto, un {error} de error sobre {figures}. "
+        "Cambio que se vería cuatro de cada cinco veces: {changes}."
     )
     return interpolate(template, error=percent(0.05), figures=_format_figure_count(figures), changes=join("; ", parts))
 
@@ -209,14 +221,18 @@ def _build_table(figures: Sequence[Figure], interval_title: str, align: str) -> 
 
 def _format_cells(figure: Figure) -> Sequence[Text]:
     values = (format_value((figure.subject, figure.rank), amount) for amount in (figure.before, figure.after))
-    change, low, high = (
-        _format_difference(figure, amount) for amount in (figure.after - figure.before, *figure.difference)
-    )
+    change = format_difference(figure, figure.after - figure.before)
     word = [_(_WORDS[figure.change])] if figure.change in _WORDS else []
-    return SIGNS[figure.change], _label(figure), *values, change, f"[{low}; {high}]", word
+    return SIGNS[figure.change], _label(figure), *values, change, _format_interval(figure), word
 
 
-def _format_difference(figure: Figure, difference: float) -> str:
+def _format_interval(figure: Figure) -> str:
+    """Format the interval of a figure's difference, such as "[-0,50 pp; +1,20 pp]"."""
+    low, high = (format_difference(figure, bound) for bound in figure.difference)
+    return f"[{low}; {high}]"
+
+
+def format_difference(figure: Figure, difference: float) -> str:
     """Format a signed difference, in percentage points or as a duration."""
     if isnan(difference):
         return "—"

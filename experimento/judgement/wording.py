@@ -382,10 +382,10 @@ def describe_edited_difference(summary: Summary) -> list[str]:
 
 def describe_observed(item: RequirementResult) -> str:
     """Return the measured value of a requirement, such as "observado: 58 ms". It is a dash if none was measured."""
-    return _("observado: {time}", time=_format_observed(item))
+    return _("observado: {time}", time=format_observed(item))
 
 
-def _format_observed(item: RequirementResult) -> str:
+def format_observed(item: RequirementResult) -> str:
     observed = item["observed"]
     kind = MetricKind(item["kind"])
     if observed is None:

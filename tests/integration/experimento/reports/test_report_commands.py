@@ -478,8 +478,8 @@ def test_a_diagnosis_and_a_comparison_advise_only_formats_that_they_have(folder,
     diagnosis = report(ROOT / "tests/fixtures/b4398b67/replay", "--out", tmp_path / "a.xlsx")
     assert "disponibles: text, html, markdown, junit, json." in diagnosis.stderr
     other = write_run(make_run(500, name="other"), tmp_path / "other")
-    comparison = CliRunner().invoke(cli_compare.command, [str(folder), str(other), "--out", str(tmp_path / "a.html")])
-    assert "disponibles: text, markdown, json." in comparison.stderr
+    comparison = CliRunner().invoke(cli_compare.command, [str(folder), str(other), "--out", str(tmp_path / "a.xlsx")])
+    assert "disponibles: text, markdown, json, html." in comparison.stderr
 
 
 @pytest.mark.parametrize(

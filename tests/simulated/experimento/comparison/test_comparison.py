@@ -7,8 +7,10 @@ from math import ceil, inf, isfinite, sqrt
 import numpy as np
 import pytest
 
+from benchmarks.simulate_comparison import count_share_changes
 from experimento.comparison.repetition import compare_runs
 from experimento.comparison.report import render_json, render_markdown, render_text
+from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import (
     Change,
     Figure,
@@ -286,3 +288,18 @@ def test_a_median_that_seems_to_be_another_one_and_cannot_be_told_is_said() -> N
 
     told = [figure("p50", 57.0), figure("p50", 56.0), figure("p99", 2_050.0), figure("p99", inf)]  # twice as much
     assert find_undecided(told) == [told[0], told[3]]
+
+
+def test_three_runs_a_side_show_what_a_retry_buys() -> None:
+    assert count_share_changes(np.random.default_rng(1), 200, (0.9, 0.999, 0.0, 3)) >= 198
+
+
+def test_shares_that_vary_beyond_sampling_raise_few_false_alarms() -> None:
+    assert count_share_changes(np.random.default_rng(2), 500, (0.9, 0.9, 1.0, 3)) <= 7  # 2.5 are expected
+
+
+@pytest.mark.parametrize(("before", "after"), [(0.9, 0.999), (0.5, 0.6), (1.0, 0.998), (0.0, 1.0)])
+def test_the_interval_of_two_shares_covers_their_true_difference(before: float, after: float) -> None:
+    shares = np.random.default_rng(3).binomial(400, [[before], [after]], (300, 2, 3)) / 400
+    intervals = [run_arcsine_test(first, second, 0.01, 400)[0] for first, second in shares]
+    assert sum(low <= after - before <= high for low, high in intervals) >= 297

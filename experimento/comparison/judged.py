@@ -1,0 +1,138 @@
+"""Judge the runs of a comparison for its page: each as its own report does, and also by the others' requirements."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from comun.i18n.language import _
+from experimento.comparison.sides import ComparedRun, RunComparison, StoredFault
+from experimento.comparison.two_runs import Figure
+from experimento.exits import Exit
+from experimento.judgement.measures import Measures, measure_run
+from experimento.judgement.models import RequirementResult, Summary
+from experimento.judgement.summary import summarize
+from experimento.judgement.wording import HEADLINES
+from experimento.reports.judge_folder import read_requirements
+from experimento.reports.run_report import get_headline
+from experimento.reports.timeline_plot import FaultSpan
+from experimento.runs.run_folder import Run
+from experimento.stats.requirements import MetricKind, Requirement
+
+_WORST_FIRST = (Exit.BROKEN, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.MET)
+
+
+@dataclass(frozen=True, slots=True)
+class JudgedRun:
+    """A run with its verdicts."""
+
+    run: Run
+    fault: StoredFault | None
+    measures: Measures
+    summary: Summary  # by its own requirements
+    results: Mapping[str, RequirementResult]  # by their text, with those that only other runs were given
+
+    @property
+    def exit(self) -> Exit:
+        """Its verdict. A fault's conditions, such as the time to recover, can make it worse."""
+        codes = {self.summary["exit"]}
+        if self.fault:
+            codes.add(self.fault["exit"])
+        return next(code for code in _WORST_FIRST if code in codes)
+
+    @property
+    def verdict(self) -> str:
+        """The headline of its own report, to go inside a sentence."""
+        headline = get_headline(self.summary) if self.exit == self.summary["exit"] else _(HEADLINES[self.exit])
+        return headline[0].lower() + headline[1:]
+
+    @property
+    def fault_span(self) -> FaultSpan | None:
+        if self.fault and self.fault.keys() >= {"injected", "undone"}:
+            return self.fault["injected"], self.fault["undone"]
+        return None
+
+    @property
+    def requests(self) -> int:
+        return len(self.measures.intended)
+
+    @property
+    def unanswered(self) -> int:
+        return int((~self.measures.answered).sum())
+
+    @property
+    def is_measured(self) -> bool:
+        return self.requests > 0 and not self.measures.is_unjudged
+
+
+Side = Sequence[JudgedRun]
+
+
+@dataclass(frozen=True, slots=True)
+class JudgedSides:
+    """A `RunComparison` with the verdicts on its runs."""
+
+    fault_name: str
+    before: Side
+    after: Side
+    figures: Sequence[Figure]
+    requirements: Sequence[str]  # of any run
+
+    @property
+    def sides(self) -> tuple[Side, Side]:
+        return self.before, self.after
+
+    @property
+    def runs(self) -> Side:
+        return [*self.before, *self.after]
+
+    @property
+    def has_answers(self) -> bool:
+        """Whether every run knows what the suite's receptor answered."""
+        return all(judged.summary["reported"] for judged in self.runs)
+
+    @property
+    def has_dropped_answers(self) -> bool:
+        """Whether missing answers explain a tenth or more of a rise in the reported availability.
+
+        A tactic that forwards only the good answers goes from 450 of 500 to 450 of 450, and helps nobody.
+        """
+        rise = next((figure.after - figure.before for figure in self.figures if figure.subject == "reported"), 0)
+        if rise <= 0:
+            return False
+        before, after = (sum(run.unanswered for run in side) / sum(run.requests for run in side) for side in self.sides)
+        return after - before >= rise / 10
+
+    def count_good(self, judged: JudgedRun) -> int:
+        """Count the requests that were served and, if the answers are known, were told `Disponible`."""
+        good = judged.measures.served
+        if self.has_answers:
+            good = good & judged.measures.available
+        return int(good.sum())
+
+
+def judge_sides(comparison: RunComparison) -> JudgedSides:
+    """Judge every run of a comparison. Raises ConfigurationError if a stored requirement is invalid."""
+    requirements = {wanted.text: wanted for run in reversed(comparison.runs) for wanted in read_requirements(run)}
+    before = [_judge_run(compared, requirements) for compared in comparison.before]
+    after = [_judge_run(compared, requirements) for compared in comparison.after]
+    return JudgedSides(comparison.fault_name, before, after, comparison.figures, list(requirements))
+
+
+def pick_worst_run(runs: Side) -> JudgedRun:
+    return min(runs, key=lambda judged: _WORST_FIRST.index(judged.exit))
+
+
+def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -> JudgedRun:
+    run = compared.run
+    measures = measure_run(run)
+    summary = summarize(run, read_requirements(run))
+    results = {result["text"]: result for result in summary["requirements"]}
+    borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, measures)]
+    if borrowed:
+        results |= {result["text"]: result for result in summarize(run, borrowed)["requirements"]}
+    return JudgedRun(run, compared.fault, measures, summary, results)
+
+
+def _can_judge(requirement: Requirement, measures: Measures) -> bool:
+    """Return False for a limit on the time of a hop that this run does not have."""
+    is_latency = requirement.kind is MetricKind.TIME and not requirement.of_monitor
+    return not is_latency or requirement.subject in measures.stages

@@ -1,0 +1,76 @@
+"""Suggest `compare` after a run that follows a change of code, settings or services."""
+
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from comun.i18n import language
+from comun.i18n.language import _
+from comun.quoting import quote_argument
+from experimento.comparison.comparability import Aspect, find_differences
+from experimento.comparison.sides import find_runs_by_fault
+from experimento.output.terminal import shorten_path
+from experimento.reports.formats import SUMMARY
+from experimento.runs import records
+from experimento.runs.models import Reconciliation
+from experimento.runs.run_folder import Run
+
+_MOST_SEARCHED = 100  # earlier folders
+_DATED_NAME = "[0-9]*-[0-9]*-*"  # such names sort by time
+RunsByFault = dict[str, Run]
+
+
+def suggest_comparison(folder: Path) -> str:
+    """Return a sentence and the command that compares a new run with the last one like it; "" if nothing changed.
+
+    `folder` is that of a load or of a `faults run`.
+    """
+    runs = _read_conditions(folder)
+    if not runs:
+        return ""
+    earlier_folders = [path for path in folder.parent.glob(_DATED_NAME) if path.name < folder.name]
+    for earlier_folder in sorted(earlier_folders, reverse=True)[:_MOST_SEARCHED]:
+        earlier_runs = _read_conditions(earlier_folder)
+        if _is_same_test(earlier_runs, runs):
+            changed = {aspect for fault in runs for aspect in find_differences([earlier_runs[fault], runs[fault]])}
+            return _spell_suggestion(earlier_folder, folder, changed)
+    return ""
+
+
+def _read_conditions(folder: Path) -> RunsByFault:
+    """Return a folder's runs without their requests; nothing if one is unfinished or unreadable."""
+    with suppress(records.UnreadableRun, OSError):
+        runs = {}
+        for fault, paths in find_runs_by_fault([folder]).items():
+            if len(paths) != 1:  # a fault that failed, or the probes of `capacity`
+                return {}
+            (path,) = paths
+            plan = records.read_plan(path)
+            if plan.get("interrupted") or not (path / SUMMARY).exists():
+                return {}
+            reconciliation = records.read_model(path / records.RECONCILIATION, Reconciliation)
+            runs[fault] = Run(path.name, [], reconciliation=reconciliation, plan=plan)
+        return runs
+    return {}
+
+
+def _is_same_test(earlier: RunsByFault, later: RunsByFault) -> bool:
+    """Return whether both have the same faults and load. A new CHECK_DEADLINE is a change to compare, not a load."""
+    if earlier.keys() != later.keys():
+        return False
+    for fault, run in later.items():
+        with_old_deadline = replace(run, plan={**run.plan, "deadline": earlier[fault].deadline})
+        if Aspect.LOAD in find_differences([earlier[fault], with_old_deadline]):
+            return False
+    return True
+
+
+def _spell_suggestion(before: Path, after: Path, changed: set[Aspect]) -> str:
+    if changed.isdisjoint({Aspect.CODE, Aspect.SETTINGS}):
+        return ""
+    words = [str(shorten_path(folder)) for folder in (before, after)]
+    for aspect in Aspect:
+        if aspect in changed:
+            words += ["--changed", aspect.value]  # the English name needs no quotes, and works in every language
+    sentence = _("El sistema cambió desde la última prueba como esta. Para ver el antes y el después en una página:")
+    return f"{sentence}\n{language.command()} compare {' '.join(map(quote_argument, words))}"

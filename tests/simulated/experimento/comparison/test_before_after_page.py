@@ -1,0 +1,153 @@
+"""The page that `compare` writes, and the command that a run suggests for it."""
+
+import json
+import re
+import shlex
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from click.testing import CliRunner, Result
+from markupsafe import Markup
+
+from comun.messages import Status
+from experimento.cli.compare import command
+from experimento.comparison.suggestion import suggest_comparison
+from experimento.exits import Exit
+from experimento.reports.timeline_plot import build_timelines
+from experimento.runs.run_folder import Run
+from experimento.runs.trails import Trail
+from tests.support.made_run import START, make_run, reconcile, write_run
+
+SHIPPED: dict[str, Any] = {"code": "aaaa", "settings": {}, "services": {}, "edits": []}
+EDITED = {**SHIPPED, "code": "bbbb", "edits": [{"file": "monitor/tasks.py", "diff": "+retry('<b>')"}]}
+
+
+def compare(*words: object) -> Result:
+    return CliRunner().invoke(command, list(map(str, words)), standalone_mode=False, catch_exceptions=False)
+
+
+def read_page(folder: Path) -> str:
+    return Markup(re.split("</?main>", (folder / "compare.html").read_text(encoding="utf-8"))[1]).striptags()  # noqa: S704
+
+
+def show(tmp_path: Path, before: Run, after: Run) -> str:
+    compare(write_run(before, tmp_path / "a"), write_run(after, tmp_path / "b"), "--anyway")
+    return read_page(tmp_path / "b")
+
+
+def write_finished(folder: Path, **plan: Any) -> Path:
+    write_run(make_run(60, **{"made_with": SHIPPED, **plan}), folder)
+    (folder / "summary.json").touch()
+    return folder
+
+
+def write_faults(folder: Path, names: list[str], made_with: object = SHIPPED, **row: Any) -> Path:
+    for name in names:
+        write_finished(folder / name / "run", made_with=made_with, requirements=["lost==0"])
+        (folder / name / "journal.json").touch()
+    rows = [{"fault": name, "exit": 0, "injected": START, "undone": START + 9_000, **row} for name in names]
+    (folder / "faults.json").write_text(json.dumps({"faults": rows}))
+    return folder
+
+
+def test_one_run_a_side_gives_the_verdicts_the_counts_and_the_edit(tmp_path: Path) -> None:
+    before = make_run(400, requirements=["reported>=97%"], made_with=SHIPPED)
+    after = make_run(400, available=1, requirements=["reported>=97%"], made_with=EDITED, surplus_checks=44)
+    available = sum(trail.status is Status.AVAILABLE for trail in before.trails.values())
+    page = show(tmp_path, before, after)
+    assert page.startswith("Antes: no cumple. Después: cumple.")
+    assert f"({available} de 400) antes y 100 % (400 de 400) después" in page
+    assert "Qué cambió: el código de monitor/tasks.py." in page
+    assert "retry('<b>')" in page
+    assert re.search("Consultas de más ?0 ?44", page)
+
+
+def test_a_share_that_rose_by_dropping_answers_is_exposed(tmp_path: Path) -> None:
+    run = make_run(200)
+    dropped = {
+        key: Trail(Status.UNANSWERED, (None,) * 5)
+        for key, trail in run.trails.items()
+        if trail.status is Status.UNAVAILABLE
+    }
+    trails = {**run.trails, **dropped}
+    page = show(tmp_path, run, replace(run, trails=trails, reconciliation=reconcile(trails)))
+    assert re.search(rf"sin respuesta pasan de 0 % \(0 de 200\) a [\d,]+ % \({len(dropped)} de 200\)", page)
+
+
+def test_one_broken_run_among_three_takes_the_headline(tmp_path: Path) -> None:
+    for number in range(3):
+        run = make_run(60, seed=number)
+        write_run(run, tmp_path / "a" / f"a{number}")
+        findings = reconcile(dict(run.trails), altered=7 * (number == 1))
+        write_run(replace(run, reconciliation=findings), tmp_path / "b" / f"b{number}")
+    assert "la contabilidad de b1 no cuadra" in compare(tmp_path / "a", tmp_path / "b").stderr
+    assert re.search(r"Después: la contabilidad no cuadra\..*\(b1\).*alteradas 7", read_page(tmp_path / "b"))
+
+
+def test_a_requirement_of_one_side_is_judged_on_both(tmp_path: Path) -> None:
+    page = show(tmp_path, make_run(200, available=0.5), make_run(200, requirements=["reported>=80%"]))
+    assert re.search(r"reported>=80% ?no cumple · [\d,]+ % \(no se le exigió\)", page)
+    assert "No se exigió lo mismo" in page
+
+
+def test_both_timelines_have_one_scale() -> None:
+    fast, slow = build_timelines([(make_run(201, gap=5_000), None), (make_run(201, gap=10_000), None)])
+    heights = [[dict(chart["columns"][slot][1])["served"] for slot in (0, -1)] for chart in (fast, slow)]
+    assert heights == [[100, 0], [50, 50]]
+
+
+def test_an_unwritable_page_changes_neither_stdout_nor_the_exit_code(tmp_path: Path) -> None:
+    before, after = write_finished(tmp_path / "a"), write_finished(tmp_path / "b")
+    written = compare(before, after)
+    (after / "compare.html").unlink()
+    (after / "compare.html").mkdir()
+    refused = compare(before, after)
+    assert (refused.return_value, refused.stdout) == (written.return_value, written.stdout)
+    assert "no se pudo escribir" in refused.stderr
+
+
+def test_faults_are_paired_by_name_and_keep_their_own_verdict(tmp_path: Path) -> None:
+    before = write_faults(tmp_path / "a", ["kill", "pause"], exit=1, shortfalls=["recovery"])
+    after = write_faults(tmp_path / "b", ["pause", "kill", "cut"])
+    assert compare(before, after).return_value is Exit.INCONCLUSIVE
+    assert re.match(r"Antes: no cumple. Después: cumple.*algún lado: cut.*tarda demasiado", read_page(after))
+    assert json.loads(compare(before, after, "--json").stdout)["faults"]["kill"]["a"] == "kill/run"
+    assert compare(before, write_finished(tmp_path / "load")).return_value is Exit.INCOMPARABLE
+
+
+@pytest.mark.parametrize(
+    ("change", "aspects"),
+    [
+        ({"made_with": EDITED}, ["code"]),
+        ({"made_with": {**SHIPPED, "services": {"spare": "celery worker"}}}, ["settings"]),
+        ({"made_with": {**SHIPPED, "settings": {"CHECK_DEADLINE": "2"}}, "deadline": 2}, ["load", "settings"]),
+    ],
+)
+def test_the_suggested_command_works_as_pasted(tmp_path: Path, change: dict[str, Any], aspects: list[str]) -> None:
+    runs = tmp_path / "my runs"
+    write_finished(runs / "1-1-older")
+    before = write_finished(runs / "1-2-load")
+    write_finished(runs / "1-3-other-load", threads=5)
+    write_finished(runs / "1-4-interrupted", interrupted=True)
+    write_faults(runs / "1-5-faults", ["kill"])
+    (write_finished(runs / "1-6-damaged") / "run.json").write_text("{")
+    after = write_finished(runs / "1-7-load", **change)
+    words = shlex.split(suggest_comparison(after).partition(" compare ")[2])
+    assert (words[:2], words[3::2]) == ([str(before), str(after)], aspects)
+    assert compare(before, after).return_value is Exit.INCOMPARABLE
+    assert compare(*words).return_value is Exit.MET
+    assert not suggest_comparison(before)
+
+
+def test_a_fault_is_suggested_with_the_last_run_of_the_same_faults(tmp_path: Path) -> None:
+    write_faults(tmp_path / "1-1-faults", ["kill"])
+    write_faults(tmp_path / "1-2-faults", ["pause"])
+    assert "1-1-faults" in suggest_comparison(write_faults(tmp_path / "1-3-faults", ["kill"], EDITED))
+
+
+def test_what_an_earlier_release_did_not_record_is_no_difference(tmp_path: Path) -> None:
+    old = write_finished(tmp_path / "a", made_with={"settings": {}})
+    new = write_finished(tmp_path / "b", made_with={**EDITED, "services": {"spare": "celery worker"}})
+    assert compare(old, new).return_value is Exit.MET
