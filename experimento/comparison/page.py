@@ -73,12 +73,11 @@ def render_page(comparisons: Sequence[RunComparison], omission: str = "", comman
 
 
 def _build_answer(tests: Sequence[JudgedSides], omission: str) -> Answer:
-    before = pick_worst_run([run for test in tests for run in test.before])
-    after = pick_worst_run([run for test in tests for run in test.after])
+    worst_after = pick_worst_run([run for test in tests for run in test.after])
     alarms = [_add_fault_name(test, alarm) for test in tests for alarm in _iter_alarms(test)]
     if omission:
         alarms.append(_quote(omission))
-    tone = EXIT_TONES[after.exit]
+    tone = EXIT_TONES[worst_after.exit]
     if alarms and tone is Tone.GOOD:
         tone = Tone.UNSURE
     opening = [_state_changes(tests), Paragraph(alarms, Emphasis.ALARM)]
@@ -86,7 +85,19 @@ def _build_answer(tests: Sequence[JudgedSides], omission: str) -> Answer:
         blocks = [_state_effect(tests[0]), *opening, *_build_results(tests[0])]
     else:
         blocks = [*opening, _build_overview(tests)]
-    return Answer(tone, _("Antes: {before}. Después: {after}.", before=before.verdict, after=after.verdict), blocks)
+    before = _state_verdict([test.before for test in tests])
+    after = _state_verdict([test.after for test in tests])
+    return Answer(tone, _("Antes: {before}. Después: {after}.", before=before, after=after), blocks)
+
+
+def _state_verdict(sides: Sequence[Side]) -> str:
+    """Return a side's verdict, given its runs under each fault. Broken accounting outranks a count of faults."""
+    worst_by_fault = [pick_worst_run(side) for side in sides]
+    worst = pick_worst_run(worst_by_fault)
+    met = sum(judged.exit is Exit.MET for judged in worst_by_fault)
+    if worst.exit is Exit.BROKEN or met in (0, len(sides)):
+        return worst.verdict
+    return _("cumple con {n} de {total} fallos", n=count(met), total=count(len(sides)))
 
 
 def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
@@ -277,8 +288,10 @@ def _build_latency_row(test: JudgedSides, figure: Figure) -> Row:
 
     change = figure.after - figure.before
     difference = report.format_difference(figure, change) if isfinite(change) else "—"
-    if isfinite(change) and not figure.change.is_real:
+    if figure.change is Change.NONE:
         difference = _("{difference} (puede ser azar)", difference=difference)
+    elif figure.change is Change.UNKNOWN and isfinite(change):
+        difference = _("{difference} (pocos datos)", difference=difference)
     title = report.label_figure((figure.subject, figure.rank), figure.request)
     return [*_build_row(title, test, format_latency), difference]
 
@@ -330,7 +343,12 @@ def _collect_facts(judged: JudgedRun) -> dict[str, str]:
         facts[_("Qué se probó")] = ". ".join(tested)
     if judged.fault and "recovery" not in judged.fault.get("unmeasured", ()):
         facts[_("Recuperación")] = format_duration(judged.fault.get("recovery"))
-    return facts | dict(list_provenance_rows(judged.summary["run"]))
+    facts |= dict(list_provenance_rows(judged.summary["run"]))
+    if "experiment" in judged.run.plan:  # the commit is the suite's, and would pass for that system's
+        facts.pop(_("Código"), None)
+    if tested:  # it has the settings that matter, without the ports and folders of a temporary suite
+        facts.pop(_("Ajustes cambiados"), None)
+    return facts
 
 
 def _label_notes(test: JudgedSides, list_notes: Callable[[JudgedRun], Sequence[str]]) -> Iterator[str]:

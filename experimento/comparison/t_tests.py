@@ -39,7 +39,14 @@ def run_arcsine_test(before: Floats, after: Floats, alpha: float, sample_size: i
     A share near 90 % scatters ten times as much as one near 99.9 %, but their angles scatter alike. So both sides
     estimate one variance, and three runs a side give four degrees of freedom where Welch's test has about two.
     """
-    sides = [np.arcsin(np.sqrt(shares)) for shares in (before, after)]
+    # Anscombe's correction adds 3/8 of a good and of a bad request. Without it, no failure is too far from a few.
+    padding = 3 / 8 / sample_size
+
+    def to_share(angle: float) -> float:
+        padded_share = sin(min(max(angle, 0), pi / 2)) ** 2
+        return min(max(padded_share * (1 + 2 * padding) - padding, 0), 1)
+
+    sides = [np.arcsin(np.sqrt((shares + padding) / (1 + 2 * padding))) for shares in (before, after)]
     degrees = len(before) + len(after) - 2
     pooled_variance = sum(float(angles.var()) * len(angles) for angles in sides) / degrees
     sampling_variance = 1 / (4 * sample_size)  # six runs at 100 % do not scatter, but a seventh might
@@ -50,9 +57,9 @@ def run_arcsine_test(before: Floats, after: Floats, alpha: float, sample_size: i
     start, end = (float(angles.mean()) for angles in sides)
     differences = [float(after.mean() - before.mean())]
     for shift in (-margin, margin):
-        differences += [_to_share(end + part * shift) - _to_share(start - (1 - part) * shift) for part in (0, 0.5, 1)]
-    detectable_fall = _to_share(start) - _to_share(start - detectable_angle)
-    detectable_rise = _to_share(start + detectable_angle) - _to_share(start)
+        differences += [to_share(end + part * shift) - to_share(start - (1 - part) * shift) for part in (0, 0.5, 1)]
+    detectable_fall = to_share(start) - to_share(start - detectable_angle)
+    detectable_rise = to_share(start + detectable_angle) - to_share(start)
     return Interval(min(differences), max(differences)), max(detectable_fall, detectable_rise)
 
 
@@ -62,7 +69,3 @@ def _compute_margins(error: float, degrees: float, alpha: float) -> tuple[float,
 
     critical_value = float(-stdtrit(degrees, alpha / 2))
     return critical_value * error, (critical_value + float(stdtrit(degrees, POWER))) * error
-
-
-def _to_share(angle: float) -> float:
-    return sin(min(max(angle, 0), pi / 2)) ** 2

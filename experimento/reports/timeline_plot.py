@@ -16,7 +16,7 @@ from experimento.stats.intervals import Flags, Floats
 
 FaultSpan = tuple[int, int]  # when a fault was injected and undone, in microseconds
 
-_SLOTS = 120  # most columns
+_SLOTS = 120  # most columns across a page
 _PER_SLOT = 8  # least mean requests in a column, so that its height shows the rate and not the rounding
 
 
@@ -49,7 +49,7 @@ def build_timelines(runs: Sequence[tuple[Run, FaultSpan | None]]) -> list[Mappin
 def _count_columns(runs: Sequence[Run], span: int) -> int:
     """Return the number of columns. Users who pause for 1 s send in bursts, which narrower columns show as spikes."""
     requests = max(len(run.records) for run in runs)
-    columns = min(_SLOTS, requests // _PER_SLOT)
+    columns = min(_SLOTS // len(runs), requests // _PER_SLOT)
     if pause := max(run.plan.get("pause") or 0 for run in runs):
         columns = min(columns, int(span / 1e6 / pause))
     return max(10, columns)
