@@ -24,7 +24,8 @@ from experimento.comparison import report as comparison_report
 from experimento.comparison.comparability import Aspect
 from experimento.comparison.folder import read_history
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes
-from experimento.comparison.page import render_page
+from experimento.comparison.judged import judge_sides
+from experimento.comparison.page import render_page, summarize_page
 from experimento.comparison.repetition import MIN_RUNS
 from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
 from experimento.comparison.two_runs import Change, find_undecided
@@ -176,13 +177,14 @@ def _print_with_page(comparisons: Sequence[RunComparison], omission: str, last_p
     render = partial(comparison_report.render_text, paint=make_painter(), width=measure_width(), folds=folds)
     click.echo("\n".join(render(*comparison.names, comparison.figures) for comparison in comparisons), nl=False)
     if is_terminal:
-        click.echo(f"\n{notice}", err=True)
+        echo(f"\n{notice}", err=True)
 
 
 def _save_page(comparisons: Sequence[RunComparison], omission: str, path: Path) -> str:
-    """Write the page. Return the line that says where it is, or why it is missing: the comparison stands without it."""
+    """Write the page. Return its gist and its path, or why it is missing: the comparison stands without it."""
     try:
-        files.replace(path, _render(comparisons, omission, "html"))
+        judged = [judge_sides(comparison) for comparison in comparisons]
+        files.replace(path, render_page(judged, omission, _spell_command()))
     except OSError as exc:
         return _(
             "Aviso: no se pudo escribir {path} ({why}). Elija otro lugar con --out compare.html",
@@ -191,12 +193,16 @@ def _save_page(comparisons: Sequence[RunComparison], omission: str, path: Path) 
         )
     except ConfigurationError as exc:  # a stored requirement that this release cannot read
         return _("Aviso: {warning}", warning=exc)
-    return _("Página del antes y el después: {path}", path=shorten_path(path))
+    return "\n".join([*summarize_page(judged), _("Página del antes y el después: {path}", path=shorten_path(path))])
+
+
+def _spell_command() -> str:
+    return f"{language.command()} {join_masked(*sys.argv[1:])}"
 
 
 def _render(comparisons: Sequence[RunComparison], omission: str, form: str) -> str:
     if form == "html":
-        return render_page(comparisons, omission, f"{language.command()} {join_masked(*sys.argv[1:])}")
+        return render_page([judge_sides(comparison) for comparison in comparisons], omission, _spell_command())
     render = comparison_report.FORMATS[form]
     texts = {comparison.fault_name: render(*comparison.names, comparison.figures) for comparison in comparisons}
     if form == "json" and list(texts) != [NO_FAULT]:

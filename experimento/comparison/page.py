@@ -14,8 +14,7 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _
 from experimento.comparison import report
 from experimento.comparison.comparability import list_changes
-from experimento.comparison.judged import JudgedRun, JudgedSides, Side, judge_sides, pick_worst_run
-from experimento.comparison.sides import RunComparison
+from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.two_runs import Change, Figure
 from experimento.exits import Exit
 from experimento.judgement import wording
@@ -45,6 +44,7 @@ from experimento.reports.run_report import EXIT_TONES
 from experimento.reports.timeline_plot import build_timelines
 from experimento.runs.latency import END_TO_END, GET
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import MASKED
 from experimento.stats.verdict import Verdict
 
 _SIDE_TITLES = (N_("Antes"), N_("Después"))
@@ -58,9 +58,8 @@ _quote = partial(Untrusted, limit=1_000)
 Row = Sequence[Text]
 
 
-def render_page(comparisons: Sequence[RunComparison], omission: str = "", command: str = "") -> str:
+def render_page(tests: Sequence[JudgedSides], omission: str = "", command: str = "") -> str:
     """Return the page, with one comparison for each fault. `omission` names the faults that could not be compared."""
-    tests = [judge_sides(comparison) for comparison in comparisons]
     document: list[Block] = [_build_answer(tests, omission)]
     if len(tests) > 1:
         document += [Section(_quote(test.fault_name), [_state_effect(test), *_build_results(test)]) for test in tests]
@@ -70,6 +69,14 @@ def render_page(comparisons: Sequence[RunComparison], omission: str = "", comman
     subjects = [tests[0].after[0].run.plan.get("experiment"), *(test.fault_name for test in tests)]
     name = to_plain(_quote(" · ".join(filter(None, subjects))))
     return page.render_page(document, _("Antes y después"), name, footer=command)
+
+
+def summarize_page(tests: Sequence[JudgedSides]) -> list[str]:
+    """Return the page's first lines, for a terminal: the verdicts, the effect under each fault, and the alarms."""
+    lines = [_state_verdicts(tests)]
+    for test in tests:
+        lines += [to_plain(_add_fault_name(test, text)) for text in (_describe_effect(test), *_iter_alarms(test))]
+    return lines
 
 
 def _build_answer(tests: Sequence[JudgedSides], omission: str) -> Answer:
@@ -85,9 +92,13 @@ def _build_answer(tests: Sequence[JudgedSides], omission: str) -> Answer:
         blocks = [_state_effect(tests[0]), *opening, *_build_results(tests[0])]
     else:
         blocks = [*opening, _build_overview(tests)]
+    return Answer(tone, _state_verdicts(tests), blocks)
+
+
+def _state_verdicts(tests: Sequence[JudgedSides]) -> str:
     before = _state_verdict([test.before for test in tests])
     after = _state_verdict([test.after for test in tests])
-    return Answer(tone, _("Antes: {before}. Después: {after}.", before=before, after=after), blocks)
+    return _("Antes: {before}. Después: {after}.", before=before, after=after)
 
 
 def _state_verdict(sides: Sequence[Side]) -> str:
@@ -111,9 +122,13 @@ def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
 
 
 def _state_effect(test: JudgedSides) -> Paragraph:
+    return Paragraph([Styled(_describe_effect(test), bold=True)])
+
+
+def _describe_effect(test: JudgedSides) -> str:
     """Say how many of all requests ended well. Unlike `reported`, this share cannot rise by dropping answers."""
     if not all(run.is_measured for run in test.runs):
-        return Paragraph([_("De alguna ejecución no se conoce el resultado de ninguna petición.")])
+        return _("De alguna ejecución no se conoce el resultado de ninguna petición.")
     if test.has_answers:
         sentence = N_(
             "En estas ejecuciones, las peticiones que recibieron «Disponible» a tiempo fueron "
@@ -122,7 +137,7 @@ def _state_effect(test: JudgedSides) -> Paragraph:
     else:
         sentence = N_("En estas ejecuciones, las peticiones servidas fueron {before} antes y {after} después.")
     before, after = (_format_share(sum(map(test.count_good, side)), _count_requests(side)) for side in test.sides)
-    return Paragraph([Styled(_(sentence, before=before, after=after), bold=True)])
+    return _(sentence, before=before, after=after)
 
 
 def _iter_alarms(test: JudgedSides) -> Iterator[str]:
@@ -130,6 +145,9 @@ def _iter_alarms(test: JudgedSides) -> Iterator[str]:
     yield from _label_notes(test, _list_problems)
     if any(len(judged.summary["requirements"]) < len(test.requirements) for judged in test.runs):
         yield _("No se exigió lo mismo a todas las ejecuciones: compare cada requisito, y no los veredictos.")
+    limits = {judged.fault["recovers"] for judged in test.runs if judged.fault and "recovers" in judged.fault}
+    if len(limits) > 1:
+        yield _("No se dio el mismo plazo de recuperación (--recovers) a todas las ejecuciones.")
     if test.has_dropped_answers:
         before, after = (
             _format_share(sum(run.unanswered for run in side), _count_requests(side)) for side in test.sides
@@ -233,6 +251,7 @@ def _draw_timelines(test: JudgedSides) -> Document:
 
 def _iter_limits(test: JudgedSides) -> Iterator[Text]:
     """Yield what the difference in availability does and does not show."""
+    yield from map(_quote, _label_notes(test, _list_possible_rises))
     for figure in test.figures:
         if figure.rank is None and figure.change is not Change.UNKNOWN:
             yield [report.label_figure((figure.subject, None)), ": ", _describe_chance(figure), "."]
@@ -243,6 +262,13 @@ def _iter_limits(test: JudgedSides) -> Iterator[Text]:
     shorter, longer = sorted(fmean(run.summary["run"]["seconds"] for run in side) for side in test.sides)
     if test.fault_name and longer > _SIMILAR_LENGTH * shorter:
         yield _("Las cargas no duraron lo mismo, y un mismo corte pesa menos en la más larga.")
+
+
+def _list_possible_rises(judged: JudgedRun) -> list[str]:
+    """Return what a pass of `masked` leaves open."""
+    shares = judged.summary.get("masked", {}).get("unavailable")
+    verdicts = [result["verdict"] for result in judged.summary["requirements"] if result["subject"] == MASKED]
+    return [wording.explain_possible_rise(shares)] if shares and Verdict.MET in verdicts else []
 
 
 def _describe_chance(figure: Figure) -> str:

@@ -28,6 +28,7 @@ class StoredFault(TypedDict):
     injected: NotRequired[Integer]  # these three are absent if the fault could not be injected or undone
     undone: NotRequired[Integer]
     recovery: NotRequired[Integer | None]
+    recovers: NotRequired[Integer]  # the time that the recovery was allowed
     unmeasured: NotRequired[list[Text]]
 
 

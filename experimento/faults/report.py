@@ -639,6 +639,7 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
         **({"partly_read": partly_read} if partly_read else {}),
         "failed": list(played.failed),
         "shortfalls": played.shortfalls,
+        "recovers": round(played.fault.recovers * 1e6),
         **({"diagnoses": get_diagnoses(played)} if get_diagnoses(played) else {}),
         **({"report": played.report} if played.report else {}),
         **({} if result is None else _serialise_result(result, _get_recovery(played))),
