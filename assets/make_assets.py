@@ -1,5 +1,6 @@
 """`make assets`: regenerate the README's screenshots from the running program."""
 
+import re
 import sys
 import tempfile
 from pathlib import Path
@@ -10,6 +11,7 @@ from rich.syntax import Syntax
 from assets import panel
 from assets.pictures import Camera, camera, picture
 from assets.stage import ROOT, Suite, suite, until
+from tests.support.edited_project import copied
 
 CONSOLES = {  # screenshot: (process name, title, text to wait for)
     "console_platform_request": ("platform", "Plataforma de mensajes", "Solicitudes reenviadas"),
@@ -31,6 +33,28 @@ def main() -> None:
         panel.with_targets(pictures, Path(folder, "targets"))
         with suite(Path(folder, "overloaded"), MONITOR_MAX_IN_FLIGHT="10") as running:
             overload(pictures, running)
+        capture_comparison(pictures, Path(folder, "tactic"))
+
+
+def capture_comparison(pictures: Camera, folder: Path) -> None:
+    """Follow the manual's degradation on a copy of the project, and capture the top of its before-and-after page."""
+    call, *recipes = re.findall(r"```python\n(.*?)```", (ROOT / "docs/tactics.md").read_text(), re.DOTALL)
+    recipe = next(code for code in recipes if "fresh_until" in code)
+    with copied(folder) as project:
+        tasks = folder / "receptor_de_callcenter/tasks.py"
+        original = tasks.read_text()
+        edited = original.replace("        answers = dispatcher.answer_checks(checks)\n", call) + recipe
+        for side, code in (("before", original), ("after", edited)):
+            tasks.write_text(code)
+            project.up()
+            fault = "receptor-down --here --rate 100/s --require 'masked>=99%'"
+            project.start(side, f"python -m experimento faults run {fault} --out {side}").wait()
+            project.stop()
+        for language, suffix in panel.SUFFIXES.items():
+            project.env["LANGUAGE"] = language
+            project.start(language, "python -m experimento compare before after --changed code --out page.html").wait()
+            with pictures.page((folder / "page.html").as_uri(), width=1280, height=1060) as page:
+                page.screenshot(path=picture(f"compare{suffix}"))
 
 
 def one_check(pictures: Camera, running: Suite) -> None:

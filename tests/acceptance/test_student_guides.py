@@ -1,6 +1,7 @@
 """Follow the student's tutorial and the guides to faults, detection and one's own system."""
 
 import json
+import re
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from experimento.exits import Exit
-from tests.support.manual import Page
+from tests.support.manual import Output, Page
 from tests.support.portal import Portal, serving
 from tests.support.waiting import consecutive_ports, wait_until
 
@@ -140,6 +141,18 @@ def apply_tactic(page: Page, part: str) -> Iterator[None]:
         wait_until(lambda: len(read_ready_pids() - earlier_pids) == len(earlier_pids) - 1, 60)
 
 
+def compare_as_suggested(page: Page, second_run: Output, aspect: str = "code") -> None:
+    """Run a recipe's `compare` with the folders that its second run printed."""
+    suggestion = re.search(rf"compare (\S+) (\S+) --changed {aspect}$", second_run.text, re.MULTILINE)
+    assert suggestion, second_run.text
+    page.replacements |= {"runs/BEFORE": suggestion[1], "runs/AFTER": suggestion[2]}
+    output = page.run(f"--changed {aspect}", Exit.MET, Exit.INCONCLUSIVE).keep(
+        ("^(Antes: no cumple|Before: not met)", None)
+    )
+    output.shown = output.shown.replace(suggestion[2], "runs/AFTER")
+    assert "<svg" in page.project.read(f"{suggestion[2]}/compare.html")
+
+
 @pytest.mark.timeout(600)
 @pytest.mark.page("tactics")
 def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> None:
@@ -147,7 +160,7 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
     verdict = ("^[✓✕]", "^Veredicto|^Verdict")
     checklist = ("^Veredicto|^Verdict", "^$"), ("", "^$")
     if not page.is_written:  # the simulated tests show that these requirements can fail
-        page.skip("reported", "end_to_end", "receptor-down")
+        page.skip("reported", "end_to_end", "receptor-down", *["--changed code"] * 3)
         page.replacements |= {
             "--rate 100/s": "--rate 100/s --duration 12s",
             '"reported>=99%"': '"reported>=98%" --pause 0',
@@ -167,13 +180,16 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
         # A backlog would open the circuit before the next test begins.
         wait_until(lambda: not page.project.get("/api/state").json()["outbox"]["size"], 120, step=1)
     with apply_tactic(page, "open_until"):
-        page.run("end_to_end").keep(verdict)
+        broken_circuit = page.run("end_to_end").keep(verdict)
     page.run("receptor set").keep()
 
     if page.is_written:
         page.run("receptor-down", Exit.NOT_MET).keep(*checklist)
     with apply_tactic(page, "fresh_until"):
-        page.run("receptor-down").keep(*checklist)
+        degraded = page.run("receptor-down").keep(*checklist)
+    if page.is_written:
+        for second_run in (retried, broken_circuit, degraded):
+            compare_as_suggested(page, second_run)
     page.project.stop()
 
     page.start("CHECK_DEADLINE", ready).keep()
@@ -184,7 +200,8 @@ def test_each_tactic_meets_a_requirement_that_failed_without_it(page: Page) -> N
     page.save("spare.toml", "[services.spare]")
     page.start("spare.toml", ready).keep()
     # On a saturated machine, other checks miss so short a deadline too.
-    page.run("callcenter-pause", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(*checklist)
+    spared = page.run("callcenter-pause", *([Exit.MET] if page.is_written else ANY_VERDICT)).keep(*checklist)
+    compare_as_suggested(page, spared, "settings")
     assert "Consultas respondidas" in page.project.read("var/logs/spare.log")
 
 
