@@ -15,7 +15,7 @@ from pathlib import Path
 from celery_accounting.credentials import OPAQUE
 from celery_accounting.secret_patterns import is_secret_field
 from comun.installation import ROOT
-from comun.secrets import mask
+from comun.secrets import MASK, mask
 from comun.text import escape_lines
 from experimento.supervision.provenance import run_git
 
@@ -34,6 +34,8 @@ _COPIED = (
     "comun/messages.py",
 )
 _HEADER = re.compile(r"^==> (\S+) <==\n", re.MULTILINE)
+_SECRET_WORD = re.compile(r"llave|clave|contrase[ñn]a|creden[ct]ial|secret|passw", re.IGNORECASE)
+_AFTER_SECRET_WORD = re.compile(rf"(#.*?(?:{_SECRET_WORD.pattern})\w*)\W.+", re.IGNORECASE)  # the rest of a comment
 
 
 def list_edited_files(root: Path = ROOT) -> list[str]:
@@ -99,6 +101,7 @@ def build_diff(name: str, source: str, secrets: Iterable[str] = (), root: Path =
     lines = difflib.unified_diff(original.splitlines(), source.splitlines(), f"a/{name}", f"b/{name}", lineterm="")
     diff = "\n".join(lines)
     masked = mask(diff, [*secrets, *_find_secret_literals(source)], end=MAX_DIFF_LENGTH)
+    masked = _AFTER_SECRET_WORD.sub(rf"\1 {MASK}", masked)  # as in "# mi contraseña es hunter22"
     if len(diff) > MAX_DIFF_LENGTH:
         masked += f"\n… (+{len(diff) - MAX_DIFF_LENGTH})"
     return escape_lines(masked.expandtabs(4))
@@ -131,14 +134,16 @@ def _find_secret_literals(source: str) -> Iterator[str]:
         match node:
             case ast.Constant(value=str(text)):
                 yield from filter(OPAQUE.fullmatch, text.split())
-            case ast.Assign(targets=[target, *_]) | ast.AnnAssign(target=target) if is_secret_field(
-                ast.unparse(target)
-            ):
+            case ast.Assign(targets=[target, *_]) | ast.AnnAssign(target=target) if _names_secret(ast.unparse(target)):
                 yield from _list_literal_lines(node, source)
-            case ast.keyword(arg=str(name)) if is_secret_field(name):
+            case ast.keyword(arg=str(name)) if _names_secret(name):
                 yield from _list_literal_lines(node, source)
-            case ast.Call(args=[ast.Constant(value=str(name)), default]) if is_secret_field(name):
+            case ast.Call(args=[ast.Constant(value=str(name)), default]) if _names_secret(name):
                 yield from _list_literal_lines(default, source)
+
+
+def _names_secret(name: str) -> bool:
+    return is_secret_field(name) or bool(_SECRET_WORD.search(name))
 
 
 def _list_literal_lines(node: ast.AST, source: str) -> list[str]:

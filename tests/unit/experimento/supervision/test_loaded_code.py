@@ -112,6 +112,9 @@ def test_a_committed_edit_is_compared_with_the_shipped_file(suite):
     "code",
     [
         'PASSWORD = "hunter2222"',
+        'LLAVE = "hunter2222"',
+        'CREDENCIALES = ("ana", "hunter2222")',
+        "# mi contraseña es hunter2222",
         'CLAVE = "hunter2222"',
         'contraseña = "hunter2222"',
         'API_KEY: str = (\n    "hunter2222"\n    "hunter3333"\n)',
