@@ -15,9 +15,11 @@ from experimento.reports.judge_folder import read_requirements
 from experimento.reports.run_report import get_headline
 from experimento.reports.timeline_plot import FaultSpan
 from experimento.runs.run_folder import Run
+from experimento.stats.intervals import ALPHA, ShareSample, bound_rise
 from experimento.stats.requirements import MetricKind, Requirement
 
 _WORST_FIRST = (Exit.BROKEN, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.MET)
+_NOTABLE_FALL = 0.01  # of the share of good requests
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +102,25 @@ class JudgedSides:
             return False
         before, after = (sum(run.unanswered for run in side) / sum(run.requests for run in side) for side in self.sides)
         return after - before >= rise / 10
+
+    @property
+    def has_other_requirements(self) -> bool:
+        return any(len(judged.summary["requirements"]) < len(self.requirements) for judged in self.runs)
+
+    @property
+    def has_other_recovery_limits(self) -> bool:
+        limits = {judged.fault["recovers"] for judged in self.runs if judged.fault and "recovers" in judged.fault}
+        return len(limits) > 1
+
+    @property
+    def has_fewer_good_requests(self) -> bool:
+        """Whether the good requests clearly fell. A system that is bad with or without a fault still masks it."""
+        if not all(judged.is_measured for judged in self.runs):
+            return False
+        before, after = (
+            ShareSample(sum(map(self.count_good, side)), sum(judged.requests for judged in side)) for side in self.sides
+        )
+        return bound_rise(before, after, ALPHA).high < -_NOTABLE_FALL
 
     def count_good(self, judged: JudgedRun) -> int:
         """Count the requests that were served and, if the answers are known, were told `Disponible`."""

@@ -96,6 +96,8 @@ def _build_answer(tests: Sequence[JudgedSides], omission: str) -> Answer:
 
 
 def _state_verdicts(tests: Sequence[JudgedSides]) -> str:
+    if any(test.has_other_requirements or test.has_other_recovery_limits for test in tests):
+        return _("No se exigió lo mismo antes y después.")
     before = _state_verdict([test.before for test in tests])
     after = _state_verdict([test.after for test in tests])
     return _("Antes: {before}. Después: {after}.", before=before, after=after)
@@ -143,11 +145,12 @@ def _describe_effect(test: JudgedSides) -> str:
 def _iter_alarms(test: JudgedSides) -> Iterator[str]:
     """Yield what a reader must know before believing the figures."""
     yield from _label_notes(test, _list_problems)
-    if any(len(judged.summary["requirements"]) < len(test.requirements) for judged in test.runs):
+    if test.has_other_requirements:
         yield _("No se exigió lo mismo a todas las ejecuciones: compare cada requisito, y no los veredictos.")
-    limits = {judged.fault["recovers"] for judged in test.runs if judged.fault and "recovers" in judged.fault}
-    if len(limits) > 1:
+    if test.has_other_recovery_limits:
         yield _("No se dio el mismo plazo de recuperación (--recovers) a todas las ejecuciones.")
+    if test.has_fewer_good_requests:
+        yield _("Tras el cambio terminan bien menos peticiones, diga lo que diga el veredicto.")
     if test.has_dropped_answers:
         before, after = (
             _format_share(sum(run.unanswered for run in side), _count_requests(side)) for side in test.sides

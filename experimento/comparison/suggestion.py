@@ -1,5 +1,6 @@
 """Suggest `compare` after a run that follows a change of code, settings or services."""
 
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -28,13 +29,39 @@ def suggest_comparison(folder: Path) -> str:
     runs = _read_conditions(folder)
     if not runs:
         return ""
+    earlier_tests = _iter_earlier_tests(folder, runs)
+    latest_folder, latest_runs = next(earlier_tests, (folder, runs))
+    command = _spell_command(latest_folder, folder, _find_changes(latest_runs, runs))
+    if not command:
+        return ""
+    sentence = _("El sistema cambió desde la última prueba como esta. Para ver el antes y el después en una página:")
+    lines = [sentence, command]
+
+    # The latest run may be a failed attempt at the same tactic, which would exaggerate what the tactic buys.
+    if _has_edits(latest_runs) and _has_edits(runs):
+        for earlier_folder, earlier_runs in earlier_tests:
+            if not _has_edits(earlier_runs):
+                lines.append(_("O frente al código original:"))
+                lines.append(_spell_command(earlier_folder, folder, {Aspect.CODE, *_find_changes(earlier_runs, runs)}))
+                break
+    return "\n".join(lines)
+
+
+def _iter_earlier_tests(folder: Path, runs: RunsByFault) -> Iterator[tuple[Path, RunsByFault]]:
+    """Yield the earlier folders that have the same faults and load, the latest first."""
     earlier_folders = [path for path in folder.parent.glob(_DATED_NAME) if path.name < folder.name]
     for earlier_folder in sorted(earlier_folders, reverse=True)[:_MOST_SEARCHED]:
         earlier_runs = _read_conditions(earlier_folder)
         if _is_same_test(earlier_runs, runs):
-            changed = {aspect for fault in runs for aspect in find_differences([earlier_runs[fault], runs[fault]])}
-            return _spell_suggestion(earlier_folder, folder, changed)
-    return ""
+            yield earlier_folder, earlier_runs
+
+
+def _find_changes(earlier: RunsByFault, later: RunsByFault) -> set[Aspect]:
+    return {aspect for fault in later for aspect in find_differences([earlier[fault], later[fault]])}
+
+
+def _has_edits(runs: RunsByFault) -> bool:
+    return any(run.plan.get("made_with", {}).get("edits") for run in runs.values())
 
 
 def _read_conditions(folder: Path) -> RunsByFault:
@@ -65,12 +92,11 @@ def _is_same_test(earlier: RunsByFault, later: RunsByFault) -> bool:
     return True
 
 
-def _spell_suggestion(before: Path, after: Path, changed: set[Aspect]) -> str:
+def _spell_command(before: Path, after: Path, changed: set[Aspect]) -> str:
     if changed.isdisjoint({Aspect.CODE, Aspect.SETTINGS}):
         return ""
     words = [str(shorten_path(folder)) for folder in (before, after)]
     for aspect in Aspect:
         if aspect in changed:
             words += ["--changed", aspect.value]  # the English name needs no quotes, and works in every language
-    sentence = _("El sistema cambió desde la última prueba como esta. Para ver el antes y el después en una página:")
-    return f"{sentence}\n{language.command()} compare {' '.join(map(quote_argument, words))}"
+    return f"{language.command()} compare {' '.join(map(quote_argument, words))}"

@@ -15,6 +15,8 @@ from comun.messages import Status
 from experimento.cli.compare import command
 from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
+from experimento.judgement.summary import summarize
+from experimento.reports.run_report import list_brief_lines
 from experimento.reports.timeline_plot import build_timelines
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
@@ -89,7 +91,7 @@ def test_one_broken_run_among_three_takes_the_headline(tmp_path: Path) -> None:
 def test_a_requirement_of_one_side_is_judged_on_both(tmp_path: Path) -> None:
     page = show(tmp_path, make_run(200, available=0.5), make_run(200, requirements=["reported>=80%"]))
     assert re.search(r"reported>=80% ?no cumple · [\d,]+ % \(no se le exigió\)", page)
-    assert "No se exigió lo mismo" in page
+    assert page.startswith("No se exigió lo mismo")
 
 
 def test_both_timelines_have_one_scale() -> None:
@@ -151,3 +153,25 @@ def test_what_an_earlier_release_did_not_record_is_no_difference(tmp_path: Path)
     old = write_finished(tmp_path / "a", made_with={"settings": {}})
     new = write_finished(tmp_path / "b", made_with={**EDITED, "services": {"spare": "celery worker"}})
     assert compare(old, new).return_value is Exit.MET
+
+
+def test_a_longer_time_to_recover_is_not_shown_as_a_gain(tmp_path: Path) -> None:
+    before = write_faults(tmp_path / "a", ["kill"], exit=1, shortfalls=["recovery"], recovers=1)
+    assert "No se exigió lo mismo" in compare(before, write_faults(tmp_path / "b", ["kill"], recovers=2)).stderr
+
+
+def test_a_pass_with_fewer_good_answers_gets_an_alarm(tmp_path: Path) -> None:
+    assert "terminan bien menos peticiones" in show(tmp_path, make_run(400), make_run(400, available=0.3))
+
+
+def test_a_second_attempt_is_also_compared_with_the_original_code(tmp_path: Path) -> None:
+    write_finished(tmp_path / "1-1-original")
+    write_finished(tmp_path / "1-2-attempt", made_with=EDITED)
+    lines = suggest_comparison(write_finished(tmp_path / "1-3-fix", made_with={**EDITED, "code": "c"})).splitlines()
+    assert "1-2-attempt" in lines[1]
+    assert "1-1-original" in lines[3]
+
+
+def test_the_short_report_names_an_edit_that_was_not_loaded() -> None:
+    run = make_run(60, made_with={**SHIPPED, "unloaded_files": ["monitor/tasks.py"]})
+    assert "monitor/tasks.py" in " ".join(list_brief_lines(summarize(run, [])))
