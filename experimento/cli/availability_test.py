@@ -35,7 +35,7 @@ _WITHOUT_CODE = {
 _MEANINGS = {
     Exit.MET: N_("el requisito se cumple"),
     Exit.NOT_MET: N_("el requisito no se cumple"),
-    Exit.INCONCLUSIVE: N_("las pruebas no bastan, porque el intervalo aún incluye el límite o falta evidencia"),
+    Exit.INCONCLUSIVE: N_("las pruebas no bastan; la línea con ≈ dice qué falta"),
     Exit.BROKEN: N_("alguna consulta se perdió, cuenta dos veces o no coincide con su registro"),
     Exit.INTERRUPTED: N_("la prueba se interrumpió"),
 }

@@ -367,7 +367,7 @@ def _run_locked_faults(
             echo(warning)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
     if load.repeat:
-        echo(_("Repeticiones de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times)))
+        echo(_("Repeticiones de cada fallo, en momentos al azar: {n}.", n=count(load.repeat.times)))
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "
             "calcula con cada repetición.",

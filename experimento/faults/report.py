@@ -615,7 +615,7 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
 
 def _describe_load(load: FaultLoad) -> str:
     if load.repeat:
-        return _("Repeticiones previstas de cada fallo, en fases aleatorias: {n}.", n=count(load.repeat.times))
+        return _("Repeticiones previstas de cada fallo, en momentos al azar: {n}.", n=count(load.repeat.times))
     before = decimal(load.before, 1)
     if load.rate:
         rate = format_setting(round(load.rate, 2))

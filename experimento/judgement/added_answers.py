@@ -26,6 +26,7 @@ PLANNED_BASELINE = 720  # a load may be slower than planned
 # Together, these blame a fault that changes no answer in less than one run of 1,000.
 _ALPHA = 0.0007
 _AFTERMATH_ALPHA = 0.0001
+_ONSET = 500_000  # microseconds between the receptor's polls for a new model
 _OUTAGE_STREAK = 30  # so many `No disponible` in a row are no chance
 _LARGE_RISE = 0.25  # a pass that could not exclude this much would say nothing
 _WORKER_FILES = ("monitor/tasks.py", "monitor/answers.py", "monitor/resend.py")  # `GET /status/<id>` uses none of them
@@ -76,6 +77,9 @@ def compare_answers(run: Run, measures: Measures) -> AnswerComparison | None:
     if not len(before):
         return AnswerComparison(None, doubt)
     shares = _measure_worst_rise(baseline, during, later)
+    if shares["has_risen"] and _is_fault_of_answers(run):
+        in_effect = _drop_late_onset(baseline, during, _flag_onset(run, measures)[is_timely & is_during])
+        shares = {**_measure_worst_rise(baseline, in_effect, later), "has_risen": True}
     # A circuit that opens by chance just before the injection stays open during the fault, which is not its cause.
     was_already_down = before[-_OUTAGE_STREAK:].sum() == _OUTAGE_STREAK
     if shares["has_risen"] and was_already_down:
@@ -116,8 +120,27 @@ def _are_answers_comparable(run: Run) -> bool:
     if not run.plan.get("receptor_has_outages"):
         return True
     # `outages` and `schedule` go down by themselves, which may happen just while the platform is killed.
+    return _is_fault_of_answers(run)
+
+
+def _is_fault_of_answers(run: Run) -> bool:
     injected = {event.name for event in run.events if event.kind is EventKind.INJECTED}
     return not injected.isdisjoint(_FAULTS_OF_ANSWERS)
+
+
+def _flag_onset(run: Run, measures: Measures) -> Flags:
+    """Flag the requests that the receptor may have answered before it learnt of its fault."""
+    is_onset = np.zeros(len(measures.intended), bool)
+    for fault in list_active_faults(run):
+        is_onset |= (measures.done >= fault.started) & (measures.intended < fault.injected + _ONSET)
+    return is_onset
+
+
+def _drop_late_onset(baseline: _Baseline, during: Flags, is_onset: Flags) -> Flags:
+    """Leave out a fault's first answers if they are clearly better: a dead receptor would seem 5 % available."""
+    in_effect = during[~is_onset]
+    began_late = rise_p_value(baseline.weigh(during[is_onset]), baseline.weigh(in_effect)) <= _ALPHA
+    return in_effect if began_late else during
 
 
 def _flag_answered_before_faults(run: Run, measures: Measures) -> Flags:
@@ -196,7 +219,7 @@ def _explain_weak_baseline(baseline: _Baseline, answers_during: int) -> str:
 def _explain_streaks(baseline: _Baseline) -> str:
     return _(
         "antes del fallo ya había rachas largas de «{status}» (el {share}), que ocultarían su efecto; espere a que "
-        "el receptor se recupere, o alargue la carga",
+        "el receptor se recupere, revise su táctica o alargue la carga",
         status=_(Status.UNAVAILABLE.text),
         share=percent(float(baseline.unavailable.mean())),
     )

@@ -307,13 +307,19 @@ def _weigh_added_answers(item: Item, requirement: Requirement, comparison: Answe
         return make_result(requirement, Verdict.NOT_MET, explain_added_answers(shares), observed=item["observed"])
 
     worst_share = (item["low"] or 0.0) * (1 - shares["most_added"])
-    item = {**item, "reason": f"{item['reason']}; {explain_possible_rise(shares)}"}
+    served = item["reason"]
+    if shares["has_risen"] and item["verdict"] == Verdict.MET:  # its interval is that of the served share alone
+        served = item["counts"]
+    item = {**item, "reason": f"{served}; {explain_possible_rise(shares)}"}
     if shares["has_risen"]:
         item = {**item, "low": worst_share, "high": best_share}
     if worst_share >= requirement.value:
         return item
     if shares["has_risen"]:
-        why = _("la subida es real, pero quizá cabe en lo que permite el requisito; aumente --rate o use --repeat")
+        why = _(
+            "el fallo empeoró las respuestas, pero faltan peticiones para saber si más de lo permitido; aumente --rate "
+            "o use --repeat"
+        )
         return downgrade_unproven(item, why)
     return _doubt_answers(item, comparison.doubt)
 

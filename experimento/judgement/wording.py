@@ -160,11 +160,14 @@ def explain_added_answers(unavailable: UnavailableAnswers) -> str:
     }
     if "aftermath" in unavailable:
         return _(
-            "durante el fallo y las {n} respuestas siguientes, el {during} fue «{status}», frente al {usual} de antes",
+            "durante el fallo y las {n} respuestas siguientes, el {during} fue «{status}», frente al {usual} antes "
+            "del fallo",
             n=count(unavailable["aftermath"]),
             **shares,
         )
-    return _("durante el fallo, el {during} de las respuestas fue «{status}», frente al {usual} de antes", **shares)
+    return _(
+        "durante el fallo, el {during} de las respuestas fue «{status}», frente al {usual} antes del fallo", **shares
+    )
 
 
 def explain_possible_rise(unavailable: UnavailableAnswers) -> str:
@@ -173,7 +176,9 @@ def explain_possible_rise(unavailable: UnavailableAnswers) -> str:
     if not unavailable["most_added"]:
         return shares
     points = decimal(ceil(1_000 * unavailable["most_added"]) / 10, 1)
-    return _("{shares}; la muestra no excluye una subida de hasta {points} puntos", shares=shares, points=points)
+    return _(
+        "{shares}; con estas peticiones, aún cabe una subida de hasta {points} puntos", shares=shares, points=points
+    )
 
 
 def is_rerun_tempting(summary: Summary) -> bool:
@@ -366,6 +371,8 @@ def describe_edited_difference(summary: Summary) -> list[str]:
     """Return a line that compares the answers of edited code with the receptor's setting; none if they agree."""
     reported = summary["reported"]
     if not reported or "edited_files" not in reported or reported["ratio"] is None or reported["setting"] is None:
+        return []
+    if reported["total"] < summary["requests"]["accepted"]:  # dropping the bad answers would look like a gain
         return []
     names = reported["edited_files"]
     points = 100 * (reported["ratio"] - reported["setting"])

@@ -54,6 +54,8 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
         if (unavailable := masked.get("unavailable")) and unavailable["has_risen"]:
             share = discount_added_answers(share or 0.0, unavailable)
             answers = explain_added_answers(unavailable)
+        if any(item["subject"] == MASKED and "withheld" in item for item in summary["requirements"]):
+            share = None  # all were served, but their answers are in doubt
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(share)} ({notes})"))
         if "noticed" in masked:
@@ -175,7 +177,7 @@ def _describe_percentile(rank: str, times: ReportTimes) -> str:
         text = _("el valor real puede ser mayor, porque faltan algunos avisos")
     else:
         needed = count(count_flawless_needed(float(rank[1:]) / 100))
-        text = _("el valor real puede ser mayor: acotarlo pide al menos {n} repeticiones", n=needed)
+        text = _("el valor real puede ser mayor: saber su máximo pide al menos {n} repeticiones", n=needed)
     return f"{value}; {text}"
 
 

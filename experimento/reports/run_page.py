@@ -197,7 +197,7 @@ def build_time_charts(summary: Summary, target: float | None) -> Document:
     else:
         note = _(
             "Acumulada desde el inicio, con su intervalo del {sure}: se estrecha a medida que hay más peticiones, y el "
-            "veredicto llega cuando deja el requisito a un lado.",
+            "veredicto llega cuando queda entera por encima o por debajo del requisito.",
             sure=percent(0.95),
         )
     service = {**summary["service"], "ratio": wording.round_service_ratio(summary)}
@@ -285,7 +285,7 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
         has_others = accounting["unexpected"]["count"]
         result = Marked(Tone.GOOD, _("Las peticiones aceptadas cuadran") if has_others else _("La contabilidad cuadra"))
     disagreements: Document = [Table(("", ""), findings, "<>"), Paragraph([Styled(result, bold=True)])]
-    return Columns([*tables, Section(_("Desacuerdos entre testigos"), disagreements)])
+    return Columns([*tables, Section(_("Diferencias entre las fuentes"), disagreements)])
 
 
 def _tabulate_total(title: str, parts: Mapping[str, int | None], total_title: str, total: int) -> Section:

@@ -42,7 +42,12 @@ from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import advice, run_page
 from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
-from experimento.reports.provenance import build_edit_section, build_tested_blocks, list_provenance_rows
+from experimento.reports.provenance import (
+    build_edit_section,
+    build_tested_blocks,
+    list_code_warnings,
+    list_provenance_rows,
+)
 from experimento.reports.run_events import summarize_events
 from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
@@ -295,6 +300,7 @@ def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
         lines += _list_brief_requirement_lines(item, paint)
     lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in _list_unmentioned_gaps(summary)]
     lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
+    lines += list_code_warnings(summary["run"]["made_with"])
     verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
     return [*lines, _("Veredicto: {verdict}", verdict=verdict), *summary.get("problems", ())]
 

@@ -29,7 +29,7 @@ repeat = partial(
     type=Count(1, MOST_REPETITIONS),
     default=None,
     help=N_(
-        "Repite el fallo en fases aleatorias y mide la detección del monitor. Con un requisito de detección, por "
+        "Repite el fallo en momentos al azar y mide la detección del monitor. Con un requisito de detección, por "
         "omisión son las repeticiones que pueden demostrarlo, al menos {least}."
     ),
     values={"least": LEAST_REPETITIONS},

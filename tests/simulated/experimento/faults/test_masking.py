@@ -246,7 +246,7 @@ def test_answers_that_the_fault_makes_unavailable_are_not_masked(options, target
 def test_the_report_shows_the_unavailable_answers_of_each_phase():
     fault_run = play(answered(usual=1.0, during=0.0))
     text = " ".join(report.render_markdown([fault_run]).split())
-    assert "el 100 % de las respuestas fue «No disponible :(», frente al 0 % de antes" in text.replace("\\", "")
+    assert "el 100 % de las respuestas fue «No disponible :(», frente al 0 % antes del fallo" in text.replace("\\", "")
     assert "| receptor-down | 0 % | 100 % | 0 % |" in text
     assert report.list_detection_lines(fault_run)[0].split()[:3] == ["Enmascaramiento:", "0", "%"]
 
@@ -283,7 +283,7 @@ def test_the_test_of_a_rise_is_fishers():
 
 def test_a_pass_gives_both_shares_and_the_rise_that_it_cannot_exclude():
     text = " ".join(report.render_markdown([play(answered())]).split())
-    assert re.search(r"frente al [\d,]+ % de antes\. La muestra no excluye una subida de hasta [\d,]+ puntos", text)
+    assert re.search(r"frente al [\d,]+ % antes del fallo\. .* aún cabe una subida de hasta [\d,]+ puntos", text)
     assert "demuestra que" not in text
 
 
@@ -318,3 +318,8 @@ def test_recovers_is_advised_only_where_a_slow_recovery_alone_decides(requiremen
     assert slow.exit == 1
     assert ("--recovers 11s" in report.render_markdown([slow])) == is_advised
     assert (replace(slow, fault=replace(slow.fault, recovers=11)).exit == 0) == is_advised
+
+
+def test_the_time_that_the_receptor_takes_to_learn_of_its_fault_masks_nothing():
+    (item,) = judged(answered(during=0.0, span=(10.4, 15.4)), "masked>=15%")["requirements"]
+    assert item["observed"] == pytest.approx(0.1, abs=0.025)
