@@ -1,23 +1,19 @@
-"""Request handling shared by all routes: language, response headers, access control and error responses."""
+"""Request handling shared by all routes: language, headers and error responses. `access.py` has the guard."""
 
-import hmac
-import ipaddress
 import json
 import logging
 import re
-from collections.abc import Callable, Container, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
-from functools import lru_cache
 from typing import Any
-from urllib.parse import urlsplit
 from weakref import WeakKeyDictionary
 
 import orjson
 from flask import Flask, Response, current_app, has_request_context, request
-from werkzeug.datastructures import Authorization, WWWAuthenticate
-from werkzeug.exceptions import BadRequest, Forbidden, HTTPException, InternalServerError, Unauthorized
+from werkzeug.exceptions import BadRequest, HTTPException, InternalServerError
 from werkzeug.wrappers import Request
 
+from comun.access import Environ, Guard, make_guard
 from comun.errors import AcceptanceUncertain, SuiteError
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.messages import Hop
@@ -25,22 +21,14 @@ from comun.messaging.code_watch import CodeWatch
 
 log = logging.getLogger(__name__)
 code_watches: WeakKeyDictionary[Flask, CodeWatch] = WeakKeyDictionary()  # `app.extensions` would end the shortcut
-Environ = dict[str, Any]
 Query = Mapping[str, str]
-Guard = Callable[[Environ], HTTPException | None]
 Headers = list[tuple[str, str]]
 Start = Callable[..., Any]
 Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
-JOB_CALLS = "/heartbeat/"  # + a target's name
-_SHORTEST_TOKEN = 16  # characters
-# What a job can report in words. PowerShell's `$?` is True or False.
-_JOB_REPORTS = {"start": "start", "fail": "fail", "log": "log", "true": "0", "false": "fail"}
 MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 PAGES = ("/", "/docs")  # these accept a `lang` query parameter
-LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
-OPEN_PREFIX = "/health/"  # health probes need no token
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
@@ -72,9 +60,6 @@ _DETAILS = {
     404: N_("No existe esa dirección."),
     405: N_("Esa dirección no admite ese método."),
 }  # these replace Werkzeug's English descriptions
-_ONLY_FROM_PANEL = N_("Solo la página del propio monitor inicia o detiene ejecuciones.")
-_ADD_OWN_SITE = N_("Si la página es suya, como tras un proxy que cambia Host, añada su nombre a MONITOR_HOSTS.")
-_KEEP_HOST = N_("Un proxy debe conservar la cabecera Host, y ese nombre debe estar en MONITOR_HOSTS.")
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
 
 
@@ -281,242 +266,3 @@ def choose_language(environ: dict[str, Any]) -> str | None:
     if requested in LANGUAGES:
         return requested
     return incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
-
-
-def make_guard(
-    *,
-    token: str,
-    allow_public: bool,
-    hosts: Iterable[str] = (),
-    heartbeat_tokens: Mapping[str, str] | None = None,
-    sites: Iterable[str] | None = None,
-) -> Guard:
-    """Return the access guard: a function that returns the HTTP error for a refused request, or None.
-
-    All routes except the health probes require the token. Without a token, only local clients are served, unless
-    `allow_public` is set. The client address is checked on every request because the application cannot know which
-    address `flask run --host` listens on. `hosts` are the accepted host names besides localhost.
-
-    `heartbeat_tokens` maps the names of jobs to their own tokens, which may be empty. Such a token
-    replaces the monitor's on that target's route, and opens no other.
-
-    `sites` are the hosts, besides a request's own, whose pages may ask for checks and call for a job. They
-    default to `hosts`.
-    """
-    given_names = {host.lower() for host in hosts}
-    names = {"localhost", *given_names}
-    own_sites = given_names if sites is None else {site.lower() for site in sites}
-
-    @lru_cache(1024)
-    def is_ours(host: str) -> bool:
-        return is_own_host(host, names)
-
-    def refusal(environ: Environ) -> HTTPException | None:
-        if environ["PATH_INFO"].startswith(OPEN_PREFIX):
-            return None
-        host = environ.get("HTTP_HOST", "")
-        if len(host) > LONGEST_HOST or not is_ours(host):
-            return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
-        route = environ["PATH_INFO"].lstrip("/")
-        cross_site_refusal = _get_cross_site_refusal(route, environ.get("REQUEST_METHOD", ""))
-        if cross_site_refusal and is_unsolicited(environ):
-            return Forbidden(_(cross_site_refusal))
-        if route.startswith("heartbeat/") and heartbeat_tokens is not None:
-            # WSGI gives the path's UTF-8 bytes as Latin-1 text.
-            path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
-            path_token, name, _report = split_job_path(path, heartbeat_tokens)
-            if target_token := heartbeat_tokens.get(name):
-                return _check_target_token(target_token, environ, path_token)
-        if cross_site_refusal and _names_foreign_page(environ, own_sites):
-            remedy = _KEEP_HOST if cross_site_refusal == _ONLY_FROM_PANEL else _ADD_OWN_SITE
-            return Forbidden(f"{_(cross_site_refusal)} {_(remedy)}")
-        return check_access(environ)
-
-    def check_access(environ: Environ) -> HTTPException | None:
-        if token:
-            if not carries_token(token, environ.get("HTTP_AUTHORIZATION")):
-                return Unauthorized(_("Hace falta el token del monitor."), www_authenticate=list(list_challenges()))
-        elif not allow_public and not is_local(environ.get("REMOTE_ADDR")):
-            return Forbidden(_("Sin MONITOR_TOKEN el monitor solo atiende a esta máquina."))
-        return None
-
-    return refusal
-
-
-def _get_cross_site_refusal(route: str, method: str) -> str:
-    """Return the untranslated message that refuses another site's request; "" for a route that any site may link to."""
-    if route == "status" or route.startswith("heartbeat/"):
-        return N_("Una página de otro sitio o una precarga del navegador no hace consultas.")
-    if route == "api/comparison":  # a comparison costs two seconds of CPU
-        return N_("Una página de otro sitio o una precarga del navegador no compara ejecuciones.")
-    if method == "POST" and route.startswith("api/runs"):
-        return _ONLY_FROM_PANEL
-    return ""
-
-
-def split_job_path(path: str, names: Container[str]) -> tuple[str, str, str]:
-    """Split the path of a job's call, `[TOKEN/]NAME[/REPORT]`, into token, name and report. A missing part is "".
-
-    `names` lists the jobs. The guard and the view must pass the same names, to agree on the target.
-    """
-    segments = [segment.strip() for segment in path.split("/") if segment.strip()]
-    if not segments:
-        return "", "", ""
-    token = segments.pop(0) if _starts_with_token(segments, names) else ""
-    name, *report = segments
-    return token, name, "/".join(report)
-
-
-def _starts_with_token(segments: list[str], names: Container[str]) -> bool:
-    """Return whether a job's path is `TOKEN/NAME…` rather than `NAME/REPORT`."""
-    if len(segments) < 2:
-        return False
-    first, second = segments[:2]
-    if len(first) < _SHORTEST_TOKEN or first in names:
-        return False
-    return second in names or not parse_report(second)
-
-
-def parse_report(text: str) -> str | None:
-    """Return `start`, `fail`, `log` or an exit status for the last part of a job's path; None if it is none."""
-    if re.fullmatch(r"[-+]?[0-9]{1,10}", text):  # a signal gives a negative status, and Windows has 32 bits
-        return str(int(text))
-    return _JOB_REPORTS.get(text.lower())
-
-
-def split_query_token(text: str, token: str) -> tuple[str, str]:
-    """Split the `TOKEN/REPORT` that results from appending `/$?` to a URL with `?token=`. The report may be empty.
-
-    `token` is the target's, which may itself end like a report.
-    """
-    given, slash, report = text.rpartition("/")
-    if slash and parse_report(report) and not carries_token(token, f"Bearer {text}"):
-        return given, report
-    return text, ""
-
-
-def _check_target_token(token: str, environ: Environ, in_path: str) -> HTTPException | None:
-    """Return the error for a heartbeat call that has the target's token in no header, query or path."""
-    in_url = in_path or split_query_token(Request(environ).args.get("token", ""), token)[0]
-    if carries_token(token, environ.get("HTTP_AUTHORIZATION")) or carries_token(token, f"Bearer {in_url}"):
-        return None
-    return Unauthorized(_("Hace falta el token de ese destino."), www_authenticate=list(list_challenges()))
-
-
-def carries_token(token: str, authorization: str | None) -> bool:
-    """Return whether an Authorization header carries the token.
-
-    The token may be a Bearer token or the password of Basic authentication, which browsers can prompt for.
-    """
-    secret = _read_secret(authorization or "")
-    return hmac.compare_digest(secret.encode(errors="replace"), token.encode())
-
-
-def _read_secret(authorization: str) -> str:
-    """Return the Bearer token or the Basic password of an Authorization header; empty if it has neither."""
-    scheme, _space, value = authorization.partition(" ")
-    if scheme.lower() == "bearer":
-        return value.strip()  # Werkzeug would parse a token that contains "=" as parameters
-    if not authorization.isascii():
-        return ""
-    credentials = Authorization.from_header(authorization)
-    if credentials is None or credentials.type != "basic":
-        return ""
-    return credentials.password or ""
-
-
-def is_own_host(host: str, names: Container[str]) -> bool:
-    """Return whether a Host header is one of `names` or an IP address.
-
-    This prevents DNS rebinding, which needs a host name that the attacker controls. A missing header is accepted,
-    because browsers always send one.
-    """
-    name = host.lower()
-    if name.startswith("["):  # IPv6, as in [::1]:5000
-        name, _bracket, _port = name[1:].partition("]")
-    else:
-        name, _colon, _port = name.partition(":")
-    if not host or name in names:
-        return True
-    try:
-        ipaddress.ip_address(name)
-    except ValueError:
-        return False
-    return True
-
-
-def is_unsolicited(environ: Environ) -> bool:
-    """Return whether the request is a browser's cross-site request, prefetch or WebSocket handshake.
-
-    See https://www.w3.org/TR/fetch-metadata/ and https://wicg.github.io/nav-speculation/prefetch.html. Every WebSocket
-    handshake counts, because Chromium sends no fetch metadata with it and our pages open no WebSocket.
-    """
-    return (
-        environ.get("HTTP_SEC_FETCH_SITE") == "cross-site"
-        or "prefetch" in environ.get("HTTP_SEC_PURPOSE", "")
-        or environ.get("HTTP_PURPOSE") == "prefetch"
-        or environ.get("HTTP_UPGRADE", "").lower() == "websocket"
-    )
-
-
-def _names_foreign_page(environ: Environ, own_sites: Container[str]) -> bool:
-    """Return whether a request without fetch metadata has another site in its Origin or Referer.
-
-    Browsers send no fetch metadata over plain HTTP, except to loopback. A request with a Bearer token never counts,
-    since a page cannot add one to a cross-site request. A Basic password is no excuse: the browser adds it by itself.
-    """
-    origin = environ.get("HTTP_ORIGIN")
-    referer = environ.get("HTTP_REFERER")
-    if not (origin or referer) or environ.get("HTTP_SEC_FETCH_SITE"):
-        return False
-    if environ.get("HTTP_AUTHORIZATION", "").lower().startswith("bearer "):
-        return False
-    return any(_is_foreign_page(page, environ.get("HTTP_HOST", ""), own_sites) for page in (origin, referer) if page)
-
-
-def _is_foreign_page(url: str, host: str, own_sites: Container[str] = ()) -> bool:
-    """Return whether a URL's host is neither that of the Host header nor one of `own_sites`. Ports do not count."""
-    try:
-        page_host = urlsplit(url).hostname
-        own_host = urlsplit(f"//{host}").hostname
-    except ValueError:  # a malformed URL, such as "http://["
-        return True
-    if page_host is None:  # the origin of a sandboxed page is "null"
-        return True
-    return page_host != own_host and page_host not in own_sites
-
-
-def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException | None:
-    """Return the HTTP error for a request that may not start or stop runs, or None if it may.
-
-    Browser requests from another origin are refused, including those from another port of this machine. `has_token`
-    means that the request was authenticated with the monitor's token. Without a token the client must be local, even if
-    the monitor allows public access.
-    """
-    if environ.get("HTTP_SEC_FETCH_SITE", "same-origin") != "same-origin":
-        return Forbidden(_(_ONLY_FROM_PANEL))
-    origin = environ.get("HTTP_ORIGIN")
-    if origin is not None and _is_foreign_page(origin, environ.get("HTTP_HOST", "")):
-        return Forbidden(f"{_(_ONLY_FROM_PANEL)} {_(_KEEP_HOST)}")
-    if not has_token and not is_local(environ.get("REMOTE_ADDR")):
-        return Forbidden(_("Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."))
-    return None
-
-
-def list_challenges() -> Iterable[WWWAuthenticate]:
-    yield WWWAuthenticate("bearer", {"realm": "monitor"})
-    yield WWWAuthenticate("basic", {"realm": "monitor", "charset": "UTF-8"})
-
-
-@lru_cache(1024)  # the guard calls this for every request
-def is_local(address: str | None) -> bool:
-    """Return whether a client address is loopback. An empty address means a Unix socket, which is local too."""
-    if not address:
-        return True
-    try:
-        parsed = ipaddress.ip_address(address)
-    except ValueError:
-        return False
-    if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped:  # such as ::ffff:127.0.0.1
-        return parsed.ipv4_mapped.is_loopback
-    return parsed.is_loopback

@@ -15,12 +15,13 @@ signals.bind_server_worker_to_parent()  # the imports below may take a second
 dependencies.require()
 
 from comun import store
+from comun.access import make_guard
 from comun.config.discovery import list_supervised_processes
 from comun.log_lines import configure_log_format
 from comun.messages import Role
 from comun.messaging import queues
 from comun.messaging.code_watch import CodeWatch
-from comun.middleware import make_guard, protect
+from comun.middleware import protect
 from comun.store import heartbeat
 from comun.store import requirements as store_requirements
 from comun.store.target_calls import TargetCalls

@@ -7,7 +7,8 @@ from collections.abc import Callable
 
 from flask import Flask
 
-from comun.middleware import CHECKS, Guard, Wsgi
+from comun.access import Guard
+from comun.middleware import CHECKS, Wsgi
 from monitor.check_view import EARLIER_OUTCOME, Accept
 from monitor.serving.bridge import (
     EXTRA_ENVIRON,

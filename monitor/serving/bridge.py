@@ -16,7 +16,8 @@ from string import punctuation
 from typing import Any, TypeVar, cast
 from urllib.parse import quote
 
-from comun.middleware import Environ, Wsgi
+from comun.access import Environ
+from comun.middleware import Wsgi
 from monitor.serving.threads import ThreadPool
 
 log = logging.getLogger(__name__)

@@ -20,8 +20,9 @@ from flask.globals import _cv_app, _cv_request
 from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
+from comun.access import Environ, Guard
 from comun.i18n.language import _
-from comun.middleware import CHECKS, Environ, EnvironHook, Guard, Query, Start, Wsgi, handle_error, wrap_wsgi
+from comun.middleware import CHECKS, EnvironHook, Query, Start, Wsgi, handle_error, wrap_wsgi
 from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView
 from monitor.intake import Intake
 

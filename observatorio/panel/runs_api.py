@@ -7,9 +7,10 @@ from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import BadRequest, Conflict, NotFound, RequestEntityTooLarge, UnsupportedMediaType
 
 from comun import run_names
+from comun.access import check_may_start_runs
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.middleware import HEADERS, allow_parameters, check_may_start_runs
+from comun.middleware import HEADERS, allow_parameters
 from observatorio.panel import query, responses
 from observatorio.panel.responses import MAX_REQUESTS, MAX_THREADS
 from observatorio.panel.run_process import BUSY, Order, RunProcess, RunRefused

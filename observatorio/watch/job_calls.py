@@ -9,9 +9,10 @@ from flask import Blueprint, Response, jsonify, request
 from werkzeug.exceptions import NotFound
 from werkzeug.routing import PathConverter
 
+from comun.access import JOB_CALLS, parse_report, split_job_path, split_query_token
 from comun.config.targets import Job, Target, Targets, compose_name
 from comun.i18n.language import _
-from comun.middleware import JOB_CALLS, allow_parameters, parse_report, split_job_path, split_query_token
+from comun.middleware import allow_parameters
 from comun.text import clean
 
 _ENDS_IN_DATE = re.compile(

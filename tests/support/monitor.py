@@ -7,6 +7,7 @@ from typing import Any
 from flask import Flask
 from jsonschema import Draft202012Validator
 
+from comun.access import make_guard
 from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Targets
@@ -14,7 +15,7 @@ from comun.ids import new_id
 from comun.messages import Role, Status
 from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
-from comun.middleware import make_guard, protect
+from comun.middleware import protect
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from monitor.intake import Intake

@@ -6,9 +6,10 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 from unittest.mock import Mock
 
+from comun.access import make_guard
 from comun.clock import Clock
 from comun.config.settings import Settings
-from comun.middleware import make_guard, protect
+from comun.middleware import protect
 from monitor.intake import Intake
 from monitor.serving.asgi import make_asgi_app
 from monitor.serving.shortcut import LateBound

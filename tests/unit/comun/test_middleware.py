@@ -5,8 +5,9 @@ from typing import Any, NamedTuple, cast
 import pytest
 from flask import Flask
 
+from comun.access import make_guard
 from comun.i18n.language import current
-from comun.middleware import make_guard, wrap_wsgi
+from comun.middleware import wrap_wsgi
 from monitor.web import create_app
 
 

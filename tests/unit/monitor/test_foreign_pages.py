@@ -5,7 +5,8 @@ import base64
 import pytest
 from flask import Flask
 
-from comun.middleware import check_may_start_runs, make_guard, protect
+from comun.access import check_may_start_runs, make_guard
+from comun.middleware import protect
 from tests.support.served import Served
 
 HOST = "monitor.test:5000"

@@ -4,9 +4,10 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
+from comun.access import is_local, make_guard
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.middleware import build_problem_response, is_local, make_guard, wrap_wsgi
+from comun.middleware import build_problem_response, wrap_wsgi
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
 

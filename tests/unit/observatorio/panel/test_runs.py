@@ -8,7 +8,8 @@ import pytest
 from flask import Flask
 from flask.testing import FlaskClient
 
-from comun.middleware import make_guard, wrap_wsgi
+from comun.access import make_guard
+from comun.middleware import wrap_wsgi
 from experimento.stats.requirements import MetricKind
 from monitor.web import create_app
 from observatorio.panel.responses import REQUIREMENT_KINDS

@@ -5,13 +5,14 @@ from unittest.mock import Mock
 
 import pytest
 
+from comun.access import make_guard, split_query_token
 from comun.causes import Cause, Code
 from comun.checks import make_failed
 from comun.config.receptor_model import parse
 from comun.config.targets import Job, Target, Targets
 from comun.errors import StoreUnavailable
 from comun.ids import add_target_key, new_id
-from comun.middleware import PROBLEM, make_guard, protect, split_query_token
+from comun.middleware import PROBLEM, protect
 from monitor.web import create_app
 from observatorio.watch.job_calls import make_job_routes, map_job_tokens
 from tests.support.monitor import check
