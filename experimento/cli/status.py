@@ -18,10 +18,10 @@ from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.supervision import external_workers, rollback, storage, target_status
+from experimento.supervision.console.table import build_process_table, mark_held
 from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error
-from experimento.supervision.table import build_process_table, mark_held
 from experimento.system.suite_address import is_closed_local_port
 from observatorio.watch.alerts.health import read_failures
 from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES

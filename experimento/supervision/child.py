@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from comun.shell import kill_session
 from experimento.supervision import windows
-from experimento.supervision.console import Console
+from experimento.supervision.console.console import Console
 from experimento.supervision.forkserver import ForkedProcess, ForkServer
 from experimento.supervision.plan import ChildSpec
 from experimento.supervision.policy import Progress

@@ -20,7 +20,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import last_run, storage
 from experimento.supervision.alert_trial import AlertTrials
-from experimento.supervision.console import Console
+from experimento.supervision.console.console import Console
 from experimento.supervision.plan import API, ChildSpec
 from experimento.supervision.probes import Probes
 from experimento.supervision.provenance import describe_services

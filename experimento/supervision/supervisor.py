@@ -18,18 +18,18 @@ from experimento.exits import Exit
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision import policy, rollback, windows
 from experimento.supervision.child import Child
-from experimento.supervision.console import KEPT_LINES, Console
-from experimento.supervision.dead_letter_notices import Notices
+from experimento.supervision.console.console import KEPT_LINES, Console
+from experimento.supervision.console.dead_letter_notices import Notices
+from experimento.supervision.console.problem_notices import ProblemNotices
+from experimento.supervision.console.table import mark_held
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.loaded_code import CodeRecorder
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
-from experimento.supervision.problem_notices import ProblemNotices
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 from experimento.supervision.service_watch import ServiceWatch
-from experimento.supervision.table import mark_held
 
 T = TypeVar("T")
 READY_POLL = 0.05  # seconds between readiness probes

@@ -20,7 +20,7 @@ from experimento.exits import Exit
 from experimento.runs.events import EVENTS, EventKind
 from experimento.supervision import rollback
 from experimento.supervision import supervisor as module
-from experimento.supervision.console import Console
+from experimento.supervision.console.console import Console
 from experimento.supervision.event_log import read_events
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot

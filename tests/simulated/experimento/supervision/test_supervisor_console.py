@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from experimento.supervision.lines import LineSplitter
+from experimento.supervision.console.lines import LineSplitter
 
 
 @settings(deadline=None)  # no test asserts how long something took

@@ -11,7 +11,7 @@ import pytest
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from experimento.supervision import services
-from experimento.supervision.lines import LONGEST_VALUE, LineSplitter
+from experimento.supervision.console.lines import LONGEST_VALUE, LineSplitter
 from experimento.supervision.services import Service
 
 MINE = '[services.mine]\ncommand = "sh"\n'

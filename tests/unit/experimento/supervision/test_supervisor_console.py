@@ -13,12 +13,12 @@ from typing import Any
 
 import pytest
 
-from experimento.supervision import console as module
-from experimento.supervision.answer_echo import AnswerEcho
-from experimento.supervision.background_writer import BUFFER_SIZE
-from experimento.supervision.console import Console
-from experimento.supervision.lines import LONGEST_LINE, LineSplitter, prefix_lines
-from experimento.supervision.log_file import LogFile
+from experimento.supervision.console import console as module
+from experimento.supervision.console.answer_echo import AnswerEcho
+from experimento.supervision.console.background_writer import BUFFER_SIZE
+from experimento.supervision.console.console import Console
+from experimento.supervision.console.lines import LONGEST_LINE, LineSplitter, prefix_lines
+from experimento.supervision.console.log_file import LogFile
 from experimento.supervision.probes import WorkSnapshot
 from experimento.supervision.running import Process
 from tests.support.screen import Screen
@@ -122,7 +122,7 @@ def window() -> Iterator[Window]:
 def _terminal_of_today(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("TERM", "xterm-256color")
     monkeypatch.delenv("NO_COLOR", raising=False)
-    monkeypatch.setattr("experimento.supervision.terminal.REDRAW", 0.02)
+    monkeypatch.setattr("experimento.supervision.console.terminal.REDRAW", 0.02)
 
 
 def process(state: str = "ready", restarts: int = 0) -> Process:
@@ -267,7 +267,7 @@ def test_a_terminal_that_gets_another_size_shows_the_table_once_with_what_was_sa
 def test_what_others_wrote_while_the_program_was_stopped_stays(
     window: Window, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("experimento.supervision.terminal.REDRAW", 60)  # a stopped program draws nothing
+    monkeypatch.setattr("experimento.supervision.console.terminal.REDRAW", 60)  # a stopped program draws nothing
     console = window.console(tmp_path)
     console.show({"logs": process()})
     wait_until(lambda: window.shows("Consultas"), 5)
@@ -388,7 +388,7 @@ def test_a_full_disk_is_told_and_stops_nothing(tmp_path: Path, monkeypatch: pyte
     def full(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")  # in writing, of no file that it names
 
-    monkeypatch.setattr("experimento.supervision.log_file.files.open_bytes", full)
+    monkeypatch.setattr("experimento.supervision.console.log_file.files.open_bytes", full)
     assert ".log: disco lleno." in piped(tmp_path)
 
 

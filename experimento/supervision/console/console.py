@@ -15,9 +15,9 @@ from comun.log_lines import format_iso
 from comun.messages import Role
 from comun.text import clean, escape_lines
 from experimento.output.terminal import shorten_path
-from experimento.supervision.answer_echo import AnswerEcho
-from experimento.supervision.background_writer import BackgroundWriter
-from experimento.supervision.lines import (
+from experimento.supervision.console.answer_echo import AnswerEcho
+from experimento.supervision.console.background_writer import BackgroundWriter
+from experimento.supervision.console.lines import (
     LONGEST_LINE,
     LONGEST_OBJECT,
     LineSplitter,
@@ -25,11 +25,11 @@ from experimento.supervision.lines import (
     prefix_lines,
     to_json_lines,
 )
-from experimento.supervision.log_file import LogFile
+from experimento.supervision.console.log_file import LogFile
+from experimento.supervision.console.table import SuiteSnapshot, render_frame
+from experimento.supervision.console.terminal import Terminal
 from experimento.supervision.probes import WorkSnapshot
 from experimento.supervision.running import Process
-from experimento.supervision.table import SuiteSnapshot, render_frame
-from experimento.supervision.terminal import Terminal
 
 OWN = "suite"  # the name shown on the supervisor's own messages
 NAME_WIDTH = 10

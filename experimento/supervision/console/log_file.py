@@ -7,7 +7,7 @@ from typing import BinaryIO
 from comun import files
 from comun.i18n.language import _
 from comun.reasons import reason
-from experimento.supervision.background_writer import BackgroundWriter
+from experimento.supervision.console.background_writer import BackgroundWriter
 
 LINGER = 0.1  # seconds to batch lines, so the file is not reopened for each one (decision 0020)
 LIMIT = 2_000_000  # bytes; at this size the file is rotated to `.1`, replacing the previous one
