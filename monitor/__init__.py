@@ -1,7 +1,7 @@
 """The monitor role: accepts checks over HTTP, stores their results and re-sends lost checks.
 
-Read `web.py` and `tasks.py` first. `app.py` and `worker.py` assemble them with the panel and the watching of targets,
-which are in `observatorio`. `serving` is the ASGI entry point.
+Read `web.py` and `tasks.py` first. `app.py` is the entry point. `wiring.py` and `worker.py` add the panel and the
+watching of targets, which are in `observatorio`. `serving` is the ASGI entry point.
 """
 
 import comun  # noqa: F401 registers the old import paths

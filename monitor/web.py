@@ -29,7 +29,7 @@ def create_app(
     targets: Targets = NO_TARGETS,
     calls: TargetCalls | None = None,
 ) -> Flask:
-    """Build the application. `app.py` calls this.
+    """Build the application. `wiring.py` calls this.
 
     `intake` is the object that enqueues checks. A plain `GET /status` needs none of the other arguments.
     """

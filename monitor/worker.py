@@ -1,4 +1,4 @@
-"""Wiring of the monitor's Celery worker. `up` starts the worker from here, which avoids importing Flask."""
+"""Wiring of the monitor's Celery worker, and of the objects that the API shares with it."""
 
 from comun.config.settings import Settings
 from comun.messages import Role

@@ -193,7 +193,7 @@ def test_nobody_imports_a_launcher(modules: list[Module]) -> None:
         if name in LAUNCHERS or name.rpartition(".")[0] in LAUNCHERS
     }
     # `celery -A log_manager.celery` is a fixed command; the monitor's API stands on what its worker is made of.
-    assert importers == {"log_manager/__init__.py", "monitor/app.py"}
+    assert importers == {"log_manager/__init__.py", "monitor/app.py", "monitor/wiring.py"}
 
 
 def test_pure_modules_read_no_clock_and_draw_no_random_numbers(modules: list[Module]) -> None:
