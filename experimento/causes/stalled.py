@@ -129,7 +129,7 @@ def _predict_hang(deployment: Deployment) -> Iterator[Prediction]:
 
 
 def _explain_wait(queue: str, wait: QueueWait) -> Case | None:
-    """Return the case of an examined queue, with one fact."""
+    """Diagnose why a queue's tasks are waiting."""
     if wait.cause is None:
         return None
     code = wait.cause.code

@@ -31,15 +31,15 @@ def find_services(server: Sequence[LocalProcess], publishers: Sequence[int], jou
     A publisher that accepts connections is the web server, also behind a proxy. Any other is a relay.
     """
     at_port = next(filter(None, (_find_top(process.pid) for process in server)), None)
-    tops = {pid: top for pid in publishers if (top := _find_top(pid))}
-    if at_port and at_port in tops.values():
+    root_pid_by_publisher = {pid: top for pid in publishers if (top := _find_top(pid))}
+    if at_port and at_port in root_pid_by_publisher.values():
         return Services(LocalProcess.of(at_port), is_sure=True)
-    if listening := [top for pid, top in tops.items() if _list_addresses(pid) or _list_addresses(top)]:
+    if listening := [top for pid, top in root_pid_by_publisher.items() if _list_addresses(pid) or _list_addresses(top)]:
         # It may also be a relay that serves its own metrics, unless what holds the port is plainly no application.
         is_doubted = bool(at_port and _keeps_journal(LocalProcess.of(at_port), journals))
         return Services(LocalProcess.of(listening[0]), is_sure=not is_doubted)
     web = LocalProcess.of(at_port) if at_port else None
-    relay = next(map(LocalProcess.of, tops.values()), None)
+    relay = next(map(LocalProcess.of, root_pid_by_publisher.values()), None)
     return Services(web, bool(web and _keeps_journal(web, journals)), relay)
 
 

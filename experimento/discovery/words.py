@@ -38,7 +38,11 @@ _TYPOGRAPHIC = "\u201c\u201d\u201e\u2018\u2019\u201a\u00ab"  # the quotes that w
 _MISTYPED = re.compile(rf"(?:-\w|--[\w-]+=|\$)?([{_TYPOGRAPHIC}])|([\u2013\u2014])[\w-]")
 _MISTYPED_JSON = re.compile(rf"\s*(?:\[\s*)?\{{\s*([{_TYPOGRAPHIC}])")
 _IN_DOUBLE = re.compile(r"""\\([$`"\\\n])|\$(?:([A-Za-z_]\w*)|\{(\w+)\})|\$[({]|`""")
-_ANSI = re.compile(r"\\(?:x([0-9a-fA-F]{1,2})|([0-7]{1,3})|u([0-9a-fA-F]{1,4})|U(00[01][0-9a-fA-F]{5})|(.))", re.DOTALL)
+_ANSI = re.compile(
+    r"\\(?:x(?P<hex>[0-9a-fA-F]{1,2})|(?P<octal>[0-7]{1,3})|u(?P<unicode>[0-9a-fA-F]{1,4})"
+    r"|U(?P<long_unicode>00[01][0-9a-fA-F]{5})|(?P<letter>.))",
+    re.DOTALL,
+)
 _ANSI_LETTERS = dict(zip("abeEfnrtv\\'\"?", "\a\b\x1b\x1b\f\n\r\t\v\\'\"?", strict=True))
 _HIGH_BYTE = re.compile("[\udc80-\udcff]")
 _CONTROL = re.compile("[\0-\x08\x0e-\x1a\x1c-\x1f\udc80-\udc9f]")  # of Latin-1; they tell binary data from text
@@ -156,15 +160,15 @@ def _decode_ansi(text: str) -> str:
     """Decode the inside of `$'…'`. Unless its bytes are all UTF-8, they become surrogate escapes."""
 
     def decode_escape(escape: re.Match[str]) -> str:
-        if escape[1] or escape[2]:
-            byte = int(escape[1], 16) if escape[1] else int(escape[2], 8) & 0xFF
+        if escape["hex"] or escape["octal"]:
+            byte = int(escape["hex"], 16) if escape["hex"] else int(escape["octal"], 8) & 0xFF
             return bytes([byte]).decode(errors="surrogateescape")
-        if code := escape[3] or escape[4]:
+        if code := escape["unicode"] or escape["long_unicode"]:
             return chr(min(int(code, 16), 0x10FFFF))
-        return _ANSI_LETTERS.get(escape[5], escape[0])
+        return _ANSI_LETTERS.get(escape["letter"], escape[0])
 
     # Firefox writes the characters above U+00FF as `\u`, so the bytes beside one are Latin-1 even if they are valid.
-    is_latin1 = any(escape[3] and int(escape[3], 16) > 0xFF for escape in _ANSI.finditer(text))
+    is_latin1 = any(escape["unicode"] and int(escape["unicode"], 16) > 0xFF for escape in _ANSI.finditer(text))
     text = _ANSI.sub(decode_escape, text)
     text = _SURROGATE_PAIR.sub(lambda pair: pair[0].encode("utf-16", "surrogatepass").decode("utf-16"), text)
     text = re.sub("[\ud800-\udc7f\udd00-\udfff]", "\0", text)  # half of a pair is no text either

@@ -53,7 +53,7 @@ class Container:
     broker_url: str = field(default="", repr=False)  # its variable BROKER_URL
 
     def has(self, process: str) -> bool:
-        """Return whether a process lives here. Only its start tells it from one of before a restart."""
+        """Return whether a process lives here. PIDs recur after a restart, so compare start times."""
         pid, start, namespace = ProcessId.of(process)
         is_same_namespace = not (namespace and self.namespace) or namespace == self.namespace
         return is_same_namespace and pid in self.processes and self.processes[pid].start == start

@@ -177,14 +177,14 @@ class ForkServer:
         """Kill the fork server if it fails to report this process's exit, as happens when it is suspended."""
         loop = asyncio.get_running_loop()
 
-        def doubt() -> None:
+        def kill_silent_server() -> None:
             if self._process and not forked.code.done():
                 self._process.kill()
 
         def ended() -> None:
             loop.remove_reader(descriptor)
             os.close(descriptor)
-            loop.call_later(_REPORT_TIMEOUT, doubt)
+            loop.call_later(_REPORT_TIMEOUT, kill_silent_server)
 
         with suppress(ProcessLookupError):  # already exited; the server is about to report it
             descriptor = os.pidfd_open(forked.pid)

@@ -54,7 +54,7 @@ class RunSpec:
     system: System
     model: ClosedModel | OpenModel
     timeout: float  # seconds
-    settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `patience()`
+    settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `get_settle_timeout`
     requirements: tuple[Requirement, ...] = ()  # empty: the default ones that can be judged
     outage: DeclaredOutage | None = None  # the longest outage that the verdict must allow for
     until_decided: float | None = None  # target for the sequential test; None: send every request

@@ -278,10 +278,10 @@ class QueueProbe(BlockingProbe):
         state = self._state
         age = now - self._state.sent
         is_redis = self._address.is_redis
-        patience = self._queue.max_wait / 2
+        resend_delay = self._queue.max_wait / 2
         if view.ahead is not None or (view.length and not is_redis and state.drained <= state.ahead):
             return False
-        if age < min(2.0**state.resends, max(patience, 60.0)):
+        if age < min(2.0**state.resends, max(resend_delay, 60.0)):
             return False
         surveys = self._list_surveys_since(state.sent)
         own = surveys[-1].list_consumers(self._queue.name) if surveys else []
@@ -295,7 +295,7 @@ class QueueProbe(BlockingProbe):
         else:
             are_all_known = len(own) >= (view.consumers or 0) and all(w.has_answered or not w.active for w in own)
             has_vanished = are_all_known and not view.length
-            if not has_vanished and (self._roster.is_missing_connected or age < patience * 2**state.resends):
+            if not has_vanished and (self._roster.is_missing_connected or age < resend_delay * 2**state.resends):
                 return False  # a consumer may hold it, and would return it to the queue beside the new one
         state.resends = min(state.resends + 1, 20)
         state.vanished = state.vanished + 1 if has_vanished and view.consumers != 0 else 0

@@ -52,7 +52,7 @@ def _count_doubtful_items(loop_lines: set[str], analysis: Analysis) -> int:
 def _has_expired_mark(repeat: EffectDifference, analysis: Analysis) -> bool:
     """Return whether the second run found a key expired that every request leaves behind, unlike a lock.
 
-    An effect's mark follows it. Only if none does, it is an earlier key that fills no cache.
+    That "done" key is normally set after the effect. If there is none, use an earlier key that is not a cache entry.
     """
     faulty = analysis.point.effect
     is_own_fault = faulty is not None and faulty.where == repeat.where and repeat.kind is not EffectKind.REDIS

@@ -1,7 +1,6 @@
 """Send one request to an application, and wait until it has settled."""
 
 import math
-import sys
 import time
 import uuid
 from collections import Counter
@@ -105,9 +104,9 @@ class Probe(RequestLog):
         """Wait for siblings that are not expected yet, and exclude those that do not end."""
         if self._system.tables.put.task:  # such a request is one message
             return
-        self._discovery_end = sys.maxsize
+        self._accept_new_siblings()
         self._wait_for_publications()
-        self._discovery_end = len(self.entries)
+        self._accept_only_known_siblings()
         self._exclude_unended_siblings()
         self._select_events()
 

@@ -1,5 +1,6 @@
 """Read the new lines of an application's journals, and select the events of one request."""
 
+import sys
 import time
 from collections import Counter
 from collections.abc import Collection, Sequence
@@ -212,6 +213,13 @@ class RequestLog:
         has_new_id = not self.has_id and self._find_journal_id()
         if has_new_events or has_new_id:
             self._select_events()
+
+    def _accept_new_siblings(self) -> None:
+        """Let any task that is published from now on count as a sibling, even if none was expected."""
+        self._discovery_end = sys.maxsize
+
+    def _accept_only_known_siblings(self) -> None:
+        self._discovery_end = len(self.entries)
 
     def _read_new_records(self) -> bool:
         """Store the new events and operations, and return whether there were events."""

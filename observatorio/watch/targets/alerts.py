@@ -54,14 +54,21 @@ def apply_answers(
     the future hide all later ones.
     """
     flips: list[Flip] = []
-    ids = [check.id for check in checks]
-    for check in checks[ids.index(receptor.last) + 1 :] if receptor.last in ids else checks:
+    for check in _list_after(checks, receptor.last):
         receptor = replace(receptor, last=check.id)
         already_counted = check.status is Status.UNANSWERED and check.id <= receptor.overdue
         if check.status is not None and not already_counted:
             receptor, flip = apply_check(receptor, check, thresholds, longest_gap, pause)
             flips += flip
     return receptor, flips
+
+
+def _list_after(checks: Sequence[Check], last_id: str | None) -> Sequence[Check]:
+    """Return the checks that follow the one with this id; all of them if none has it."""
+    for position, check in enumerate(checks):
+        if check.id == last_id:
+            return checks[position + 1 :]
+    return checks
 
 
 def apply_overdue_checks(

@@ -191,8 +191,8 @@ class Overlapper(TaskHolder):
             self._wait_for_pause(step, probe)
         hold = self._measure_hold(crash, probe, token, has_guards=bool(guards))
         limit = self._find_limit(hold)
-        patience = min(self._follower.request_seconds + _MARGIN, (hold.find_deadline(limit) - time.time()) / 2)
-        probe.wait(partial(self._have_others_ended, crash, probe), patience)
+        longest_wait = min(self._follower.request_seconds + _MARGIN, (hold.find_deadline(limit) - time.time()) / 2)
+        probe.wait(partial(self._have_others_ended, crash, probe), longest_wait)
 
         if guards:
             self._control.advance_run(pause.SECOND, crash.task, stops[1])

@@ -137,8 +137,8 @@ class WebOverlapper(Crasher):
 
         self._control.release(pause.RESERVED)
         probe.wait(lambda: any(event.kind == Kind.STARTED for event in list_events()), deadline - time.time())
-        patience = min(self._estimate_hold(point), deadline - time.time())
-        if not probe.wait(lambda: list_ends() and not probe.has_open_run([task]), patience):
+        longest_wait = min(self._estimate_hold(point), deadline - time.time())
+        if not probe.wait(lambda: list_ends() and not probe.has_open_run([task]), longest_wait):
             return SecondRun.WAITED
         end = list_ends()[0]
         if end.kind == Kind.RETRIED:
