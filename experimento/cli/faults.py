@@ -38,10 +38,12 @@ from experimento.faults import sandbox as sandboxes
 from experimento.faults.catalogue import Fault, SandboxKind
 from experimento.faults.detection import estimate_min_seconds
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, build_experiment
+from experimento.faults.report_json import serialise_fault_run
 from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults, list_running_processes
+from experimento.faults.verdict_text import pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (
@@ -395,7 +397,7 @@ def _run_locked_faults(
     print_document([report.build_answer(results, page, rerun, for_programs=measure_width() >= WIDE)])
     if suggestion := suggest_comparison(folder):
         echo(suggestion)
-    return report.pick_worst_exit(results)
+    return pick_worst_exit(results)
 
 
 @contextmanager
@@ -447,7 +449,7 @@ def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, s
         folder / "faults.html",
         report.render_page(results, load, command_line, system.tables.name if system else "", rerun),
     )
-    rows = [report.serialise_fault_run(fault_run) for fault_run in results]
+    rows = [serialise_fault_run(fault_run) for fault_run in results]
     records.write_document(
-        folder / "faults.json", {"experiment": source, "exit": report.pick_worst_exit(results), "faults": rows}
+        folder / "faults.json", {"experiment": source, "exit": pick_worst_exit(results), "faults": rows}
     )

@@ -7,8 +7,8 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import DEFAULT_DURATION
 from experimento.faults.experiment import FaultLoad, compute_excused_window
 from experimento.faults.outcome import FaultResult, is_unobserved
-from experimento.faults.report import count_deciding_repetitions
 from experimento.faults.runner import FaultRun
+from experimento.faults.verdict_text import count_deciding_repetitions
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.models import UnavailableAnswers
 from experimento.stats.requirements import MASKED, OF_MONITOR

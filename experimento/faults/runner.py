@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from comun import files
 from comun.config.durations import spoken
@@ -20,7 +20,7 @@ from comun.i18n.language import _
 from comun.installation import python_command
 from comun.shell import end_command
 from experimento.exits import Exit
-from experimento.faults.catalogue import Fault
+from experimento.faults.catalogue import NOTHING, Fault
 from experimento.faults.detection import estimate_end
 from experimento.faults.experiment import (
     FaultLoad,
@@ -38,6 +38,7 @@ from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
+from experimento.judgement.models import Summary
 from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import store_fault_times
@@ -65,6 +66,23 @@ class FaultRun:
     failed: tuple[str, ...] = ()  # errors of the experiment; if there are any, there is no result
     report: str = ""  # the path of its run's report.html, relative to the parent of the fault's folder
     output: str = ""  # after errors, the path of the file with what the engine and its load printed
+
+    @property
+    def summary(self) -> Summary:
+        """The summary of its load; empty if the experiment failed."""
+        return cast("Summary", self.result.summary if self.result else {})
+
+    @property
+    def was_injected(self) -> bool:
+        """False if a repeated fault stopped before its first repetition, as when its monitor cannot be read."""
+        detection = self.summary.get("detection")
+        return detection is None or bool(detection["repetitions"])
+
+    @property
+    def recovery(self) -> int | None:
+        """The microseconds to recover; None if that was not seen, or if there was no fault to recover from."""
+        had_fault = self.fault.name != NOTHING and self.was_injected
+        return self.result.recovery if self.result and had_fault else None
 
     @property
     def shortfalls(self) -> list[str]:

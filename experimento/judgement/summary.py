@@ -1,18 +1,22 @@
-"""Build the summary of a run: the content of `summary.json` and the input of every report.
+"""Decide a run's verdict, and collect the figures behind it. The result is `summary.json`, which every report shows.
 
-Its schema is published as docs/schemas/summary-1.json. A breaking change requires version 2.
+A load leaves a folder, which is read as a `Run`. It is "Met" if each requirement is met and no evidence is missing.
+`judging.py` decides each requirement. `service>=99%` is met only if the whole margin of error is above 99 %: 1,000
+served of 1,000 prove that, and 992 of 1,000 are inconclusive.
+
+The schema is published as docs/schemas/summary-1.json. A breaking change requires version 2.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any, cast
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import cast
 
 import numpy as np
-from numpy.typing import NDArray
 
 from comun import formats
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
-from comun.text import clean, clean_lines
+from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import (
     account_for_checks,
@@ -21,13 +25,13 @@ from experimento.judgement.accounting import (
     sample_trails,
 )
 from experimento.judgement.added_answers import compare_answers
+from experimento.judgement.circumstances import describe_events, describe_run
 from experimento.judgement.detection import describe_detection, explain_early_end
-from experimento.judgement.downtime import Outages, find_outages, judge_time, list_outages
+from experimento.judgement.downtime import Outages, find_outages, judge_time
 from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
-    Masking,
     count_noticed_faults,
     estimate_masked_share,
     explain_masking_doubt,
@@ -49,50 +53,107 @@ from experimento.judgement.measures import (
 from experimento.judgement.models import (
     Accounting,
     Downtime,
-    EventEntry,
-    Latency,
     MaskedShare,
     ReportedShare,
-    RunInfo,
+    RequirementResult,
+    ServiceShare,
     Share,
     Summary,
-    Timeline,
 )
+from experimento.judgement.timeline import build_timeline, summarize_latencies
 from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
 from experimento.judgement.value_counts import count_values
-from experimento.judgement.wording import explain_partly_read, explain_renewals, explain_status_only
-from experimento.runs.events import Event, EventKind
-from experimento.runs.latency import END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
-from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
-from experimento.runs.models import Provenance, RunPlan
+from experimento.judgement.wording import explain_renewals
+from experimento.runs.events import EventKind
+from experimento.runs.latency import END_TO_END
+from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats, exact, lower_bounds, upper_bounds
+from experimento.stats.intervals import exact
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import DEFAULT, MASKED, Requirement
 from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
 
+VERSION = formats.SUMMARY_VERSION
+_EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
+_SELF_CHECK = 0.0005  # for each bound, so that a receptor misses its own setting in one run of a thousand
+
+
+@dataclass(frozen=True, slots=True)
+class _Facts:
+    """What is known of a run, and what is asked of it."""
+
+    run: Run
+    requirements: Sequence[Requirement]
+    measures: Measures  # for each request: whether it was *served* (accepted, and answered in time), and its latency
+    accounting: Accounting | None  # the accepted requests, looked up by id in the system's records; None without any
+
+    @property
+    def is_of_suite(self) -> bool:
+        """Whether the load went to this suite, and not to a system that an experiment file describes."""
+        return "experiment" not in self.run.plan
+
+    @property
+    def declared_outage(self) -> int:
+        """How many requests in a row `--outage` says may fail together; 1 without that option."""
+        return count_affected_requests(read_declared_outage(self.run.plan), self.measures.clock)
+
+
+@dataclass(frozen=True, slots=True)
+class _Decision:
+    """The verdict on a whole run, and its reasons."""
+
+    verdict: Verdict
+    results: list[RequirementResult]
+    gaps: list[str]  # a *gap* is missing evidence, such as "it is unknown how 3 accepted requests ended"
+
+
+def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
+    """Judge a run and return its summary."""
+    facts = _Facts(run, requirements, measure_run(run), account_for_checks(run))
+    decision = _decide_verdict(facts)
+    summary = _collect_figures(facts, decision)
+    _add_notes(summary, facts)
+    _add_fault_figures(summary, facts)
+    _add_incidents(summary, facts)
+    if cause := explain_failure(run, facts.measures, requirements, summary):
+        summary["cause"] = cause
+    drop_unmeasured_figures(summary, run, facts.measures)
+    return summary
+
+
+def _decide_verdict(facts: _Facts) -> _Decision:
+    """Return "not met" if a requirement is refuted, "met" if all are met without a gap, and else "inconclusive"."""
+    results = judge_requirements(facts.run, facts.measures, facts.accounting, facts.requirements)
+    verdict = judge_together([dict(result) for result in results])
+    gaps = find_gaps(facts.run, facts.accounting) + _find_early_end(facts)
+    if verdict is Verdict.MET:
+        gaps += _find_stalled_suite(facts)
+        if not gaps:
+            return _Decision(Verdict.MET, results, gaps)
+        verdict = Verdict.INCONCLUSIVE  # what is missing might have been a failure
+    return _Decision(verdict, _doubt_masking_of_unseen_fault(facts, results), gaps)
+
+
+def _choose_exit(facts: _Facts, verdict: Verdict) -> Exit:
+    """Return the exit code. A lost, duplicated or altered request outranks any verdict."""
+    if facts.accounting and not facts.accounting["clean"]:
+        return Exit.BROKEN
+    return _EXITS[verdict]
+
 
 def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
-    """Return one message per gap. Having only the client's view is not a gap if no other evidence was expected."""
+    """Return a message for each piece of evidence that is missing."""
     gaps = _list_missing_evidence(run, accounting)
-    if (
-        accounting is not None
-        and run.records
-        and not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records)
-    ):
-        gaps.append(_("no se aceptó ninguna petición"))
+    if accounting is None or not run.records:
+        return gaps
+    if not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records):
+        gaps.append(_("no se aceptó ninguna petición"))  # so `lost==0` would hold without proving anything
     return gaps
 
 
-def has_unknowns(run: Run) -> bool:
-    """Return whether the figures count requests as failed or slow although their outcome or time is unknown."""
-    measures = measure_run(run)
-    is_untimed = flag_untimed(measures, END_TO_END).any() and np.isfinite(measures.stages[END_TO_END]).any()
-    return bool(_list_missing_evidence(run, account_for_checks(run)) or has_client_limited(run) or is_untimed)
-
-
 def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]:
+    """Return the gaps in the client's records and in the system's. A system that keeps none has no gap there."""
     gaps = []
     if missing := run.missing_records:
         gaps.append(_("faltan los registros de {n} de las peticiones hechas", n=count(missing)))
@@ -114,234 +175,210 @@ def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]
     return gaps
 
 
-VERSION = formats.SUMMARY_VERSION
-
-_STEPS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300, 600, 1800, 3600)  # possible timeline steps, in seconds
-_POINTS = 200  # maximum timeline points
-_SELF_CHECK = 0.0005  # false alarm rate at each bound of the self-check: one run in a thousand overall
-_SOURCES = ("supervisor", "monitor")  # of events
-_RANKS_OVER_TIME = ("p50", "p99")
-_NEVER = 2**62  # microseconds: longer than any request can take
-_PLAN_KEYS = (  # plan keys copied to the summary
-    *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
-    *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
-    "independent_tasks",
-    "system_options",
-    "surplus_checks",
-)
+def _find_early_end(facts: _Facts) -> list[str]:
+    """Return a gap if a repeated fault stopped early, as after 5 of its 20 repetitions."""
+    repetitions = facts.run.observations
+    if repetitions is None:
+        return []
+    if any(requirement.of_monitor for requirement in facts.requirements):
+        return []  # the result of `misses==0`, for example, already says so
+    why = explain_early_end(repetitions)
+    return [why] if why else []
 
 
-def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
-    """Judge a run and return its summary, ready to serialise as JSON."""
-    measures = measure_run(run)
-    accounting = account_for_checks(run)
-    results = judge_requirements(run, measures, accounting, requirements)
-    verdict = judge_together([dict(item) for item in results])
-    gaps = find_gaps(run, accounting)
-    is_monitor_judged = any(requirement.of_monitor for requirement in requirements)  # their reasons would name it
-    if run.observations is not None and not is_monitor_judged and (stopped := explain_early_end(run.observations)):
-        gaps.append(stopped)
-    lacks_answers = accounting is None or accounting["in_flight"] > 0
-    if verdict is Verdict.MET and run.plan.get("stalled") and lacks_answers:
-        gaps.append(_("faltan respuestas, y una parte de la suite no está en marcha"))
-    if gaps and verdict is Verdict.MET:
-        verdict = Verdict.INCONCLUSIVE
-    unseen_fault = explain_unseen_fault(run, measures)
-    if unseen_fault and verdict is not Verdict.MET:  # perfect masking looks the same, so a run that passes only warns
-        results = [downgrade_unproven(item, unseen_fault) if item["subject"] == MASKED else item for item in results]
-    service = estimate_rate(measures.served, count_affected_requests(read_declared_outage(run.plan), measures.clock))
-    source = run.plan.get("events_from")
+def _find_stalled_suite(facts: _Facts) -> list[str]:
+    """Return a gap if answers are missing while a part of the suite is not running, as with a forgotten terminal."""
+    lacks_answers = facts.accounting is None or facts.accounting["in_flight"] > 0
+    if lacks_answers and facts.run.plan.get("stalled"):
+        return [_("faltan respuestas, y una parte de la suite no está en marcha")]
+    return []
+
+
+def _doubt_masking_of_unseen_fault(facts: _Facts, results: list[RequirementResult]) -> list[RequirementResult]:
+    """Make a met `masked` inconclusive if nothing noticed the fault: the user's `inject` may have broken nothing.
+
+    Perfect masking looks the same, so this is not applied to a run that passes. That one only gets a warning.
+    """
+    doubt = explain_unseen_fault(facts.run, facts.measures)
+    if not doubt:
+        return results
+    return [downgrade_unproven(result, doubt) if result["subject"] == MASKED else result for result in results]
+
+
+def _collect_figures(facts: _Facts, decision: _Decision) -> Summary:
+    """Return the parts of the summary that every run has."""
+    run = facts.run
+    measures = facts.measures
+    served = estimate_rate(measures.served, facts.declared_outage)
+    # A request whose result is unknown shows no outage.
     outages = find_outages(measures.clock, measures.served | flag_unjudged(run, measures))
-    broken = accounting is not None and not accounting["clean"]
-    # A gap in the evidence may hide an outage or look like one.
-    has_gaps = gaps or count_unknown_outcomes(run, measures) or has_client_limited(run) or run.plan.get("abandoned")
-    outcomes = account_for_requests(run)
-    summary: Summary = {
+    requests = account_for_requests(run)
+    return {
         "version": VERSION,
         "name": clean(run.name),
-        "verdict": verdict.value,
-        "exit": int(Exit.BROKEN if broken else _EXITS[verdict]),
-        "requirements": results,
-        "gaps": gaps,
-        "run": _summarize_run(run, measures, accounting, outcomes.get("partly_read", 0)),
-        "requests": outcomes,
-        "service": {
-            "basis": "answered" if run.reconciled else "accepted",
-            "deadline": run.deadline,
-            "late": int(flag_late(measures).sum()),
-            **_serialise_share(service),
-            "by_time": compute_share_by_time(measures.clock, measures.served),
-        },
-        "downtime": _summarize_downtime(run, measures, outages, service.worth, [] if has_gaps else requirements),
-        "reported": _summarize_reported(run, measures),
-        "accounting": accounting,
-        "latency": {  # stages other than the GET need usable hop timestamps
-            name: _summarize_latency(
-                values[~flag_untimed(measures, name)], name == GET or (run.reconciled and bool(run.timed_hops))
-            )
-            for name, values in measures.stages.items()
-        },
-        "timeline": _build_timeline(measures, service.effect),
-        "events": {
-            "source": source if source in _SOURCES else None,
-            "list": [_sanitise_event(event) for event in run.events],
-            "stretches": list_outages(outages, run.counted, measures.intended - measures.clock),
-        },
+        "verdict": decision.verdict.value,
+        "exit": int(_choose_exit(facts, decision.verdict)),
+        "requirements": decision.results,
+        "gaps": decision.gaps,
+        "run": describe_run(run, measures, facts.accounting, requests.get("partly_read", 0)),
+        "requests": requests,
+        "service": _summarize_service(facts, served),
+        "downtime": _summarize_downtime(facts, outages, served, _choose_time_target(facts, decision)),
+        "reported": _summarize_reported(facts),
+        "accounting": facts.accounting,
+        "latency": summarize_latencies(run, measures),
+        "timeline": build_timeline(measures, served.effect),
+        "events": describe_events(run, measures, outages),
         "trails": sample_trails(run),
     }
+
+
+def _summarize_service(facts: _Facts, served: Estimate) -> ServiceShare:
+    """Return the share of the requests that were served. An answer of `No disponible` is served too."""
+    return {
+        "basis": "answered" if facts.run.reconciled else "accepted",
+        "deadline": facts.run.deadline,
+        "late": int(flag_late(facts.measures).sum()),
+        **_serialise_share(served),
+        "by_time": compute_share_by_time(facts.measures.clock, facts.measures.served),
+    }
+
+
+def _choose_time_target(facts: _Facts, decision: _Decision) -> float | None:
+    """Return the 0.99 of `service>=99%`, to judge "99 % of the time" too.
+
+    Returns None if any evidence is missing, because that may hide an outage, or look like one.
+    """
+    run = facts.run
+    if decision.gaps or run.plan.get("abandoned"):
+        return None
+    if count_unknown_outcomes(run, facts.measures) or has_client_limited(run):
+        return None
+    return next((requirement.value for requirement in facts.requirements if requirement.subject == "service"), None)
+
+
+def _summarize_downtime(facts: _Facts, outages: Outages, served: Estimate, target: float | None) -> Downtime:
+    """Return the totals of the outages and, under "proven", the margin of error of the availability by time."""
+    run = facts.run
+    measures = facts.measures
+    downtime: Downtime = {
+        "observed": round(outages.observed),
+        "down": round(outages.down),
+        "outages": len(outages.lasted),
+        "longest": round(outages.longest),
+        "proven": None,
+    }
+    unknown_results = int(flag_unjudged(run, measures).sum())
+    if unknown_results:
+        downtime["unjudged"] = unknown_results
+    # In a closed load each user waits for an answer, and so sends too little during an outage to time it.
+    if not outages.observed or is_closed_model(run.plan):
+        return downtime
+
+    proven = judge_time(outages, served.worth, target, measure_run_progress(run, measures))
+    if unknown_results:  # they may hide an outage, so the lower bound counts them as failures
+        worst_case = judge_time(find_outages(measures.clock, measures.served), served.worth, None)
+        proven["low"] = min(proven["low"], worst_case["low"])
+    downtime["proven"] = proven
+    return downtime
+
+
+def _summarize_reported(facts: _Facts) -> ReportedShare | None:
+    """Return the share of `Disponible` among the answers; None if they are unknown, or the system has no receptor.
+
+    It is also compared with the receptor's setting. Finding 70 % where 90 % is set means that something is wrong.
+    """
+    run = facts.run
+    if not run.reconciled or not facts.is_of_suite:
+        return None
+    share = estimate_rate(facts.measures.available[facts.measures.answered])
+    setting = run.plan.get("receptor_availability")
+    reported = cast(ReportedShare, {**_serialise_share(share), "setting": setting, "fits": None})
+    if setting is None or not share.bounded:  # there is nothing to compare with, or there are too few answers
+        return reported
+
+    plausible = exact(share.good, share.total, _SELF_CHECK)
+    fits = bool(plausible.low <= setting <= plausible.high)
+    edited_files = run.plan.get("edited_files")
+    if not fits and edited_files:  # a retry is meant to turn 90 % into 99.9 %
+        reported["edited_files"] = [clean(name) for name in edited_files]
+    else:
+        reported["fits"] = fits
+    return reported
+
+
+def _add_notes(summary: Summary, facts: _Facts) -> None:
+    """Add what a reader should know beside the figures. None of it changes the verdict."""
+    run = facts.run
     if renewals := explain_renewals(run.plan):
         summary["latency_note"] = renewals
     if problems := run.plan.get("problems"):
         summary["problems"] = [clean(problem, MAX_MESSAGE_LENGTH) for problem in problems]
-    is_default = not run.plan.get("requirements") and [requirement.text for requirement in requirements] == [DEFAULT[0]]
-    if is_default and "experiment" in run.plan and not run.expects_reconciliation:
-        summary["run"]["warnings"].append(f"{DEFAULT[1]}: {explain_unreconciled(run)}")
-    # The suite serves a check that says `No disponible` too, so its share is no sign of masking unless it is asked for.
-    shows_masking = "experiment" in run.plan or any(requirement.subject == MASKED for requirement in requirements)
-    if shows_masking and (requests := select_requests(run, measures)).during.any():
-        summary["masked"] = _summarize_masking(run, measures, requests, unseen_fault)
-    if run.observations is not None:
-        summary["detection"] = describe_detection(run.observations, requirements)
-    if value_counts := count_values(run):
+
+    # By default `lost==0` is required too. It is left out for a system without records, and the report must say so.
+    default_service, default_lost = DEFAULT
+    texts = [requirement.text for requirement in facts.requirements]
+    was_lost_left_out = not run.plan.get("requirements") and texts == [default_service]
+    has_records = facts.is_of_suite or run.expects_reconciliation
+    if was_lost_left_out and not has_records:
+        summary["run"]["warnings"].append(f"{default_lost}: {explain_unreconciled(run)}")
+
+
+def _add_fault_figures(summary: Summary, facts: _Facts) -> None:
+    """Add whether clients noticed a fault, how soon the monitor did, and who answered, where the run shows those."""
+    if masked := _summarize_masking(facts):
+        summary["masked"] = masked
+    if facts.run.observations is not None:  # the fault was repeated
+        summary["detection"] = describe_detection(facts.run.observations, facts.requirements)
+    if value_counts := count_values(facts.run):
         summary["count_by"] = value_counts
-    _add_incidents(summary, run, measures)
-    if cause := explain_failure(run, measures, requirements, summary):
-        summary["cause"] = cause
-    drop_unmeasured_figures(summary, run, measures)
-    return summary
 
 
-_EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
+def _summarize_masking(facts: _Facts) -> MaskedShare | None:
+    """Return the share of the requests that were served despite an injected fault; None if none met a fault."""
+    run = facts.run
+    measures = facts.measures
+    is_required = any(requirement.subject == MASKED for requirement in facts.requirements)
+    if facts.is_of_suite and not is_required:  # 100 % served would mislead, if all the answers were `No disponible`
+        return None
+    requests = select_requests(run, measures)
+    if not requests.during.any():
+        return None
 
-
-def _add_incidents(summary: Summary, run: Run, measures: Measures) -> None:
-    if incidents := find_incidents(run, measures):
-        summary["incidents"] = incidents
-        was_down = any(entry["target"] == CALL_CENTER for entry in incidents["list"])
-        if was_down and (reported := summary["reported"]) and not reported["fits"]:
-            reported["fits"] = None  # the outage explains the difference from the setting
-            # An edit that lowers the share causes incidents itself, so only another cause clears it.
-            was_injected = any(event.kind is EventKind.INJECTED for event in run.events)
-            if was_injected or run.plan.get("receptor_has_outages"):
-                reported.pop("edited_files", None)
-
-
-def _summarize_masking(run: Run, measures: Measures, requests: Masking, unseen_fault: str) -> MaskedShare:
-    outage = count_affected_requests(read_declared_outage(run.plan), measures.clock)
-    share = estimate_masked_share(measures.served[requests.counted], outage)
+    share = estimate_masked_share(measures.served[requests.counted], facts.declared_outage)
     masked = cast(MaskedShare, _serialise_share(share))
-    masked["bounded"] = True
-    if is_wholly_unjudged(run, measures, requests.counted):
+    masked["bounded"] = True  # its upper bound holds for a sample of any size
+    if is_wholly_unjudged(run, measures, requests.counted):  # no result is known, so 0 % would be no measurement
         withhold_share(masked)
-    masked["stray"] = int(requests.stray.sum())
-    masked["doubt"] = explain_masking_doubt(run, measures) or unseen_fault
-    comparison = compare_answers(run, measures)
-    if comparison and comparison.shares:
-        masked["unavailable"] = comparison.shares
-    elif comparison and not masked["doubt"]:
-        masked["doubt"] = comparison.doubt
+    masked["stray"] = int(requests.stray.sum())  # they failed between two faults, or after the last
+    masked["doubt"] = explain_masking_doubt(run, measures) or explain_unseen_fault(run, measures)
+    if answers := compare_answers(run, measures):
+        if answers.shares:
+            masked["unavailable"] = answers.shares
+        elif not masked["doubt"]:
+            masked["doubt"] = answers.doubt
     if run.observations is not None:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked
 
 
-def _summarize_run(run: Run, measures: Measures, accounting: Accounting | None, partly_read: int) -> RunInfo:
-    started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
-    ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
-    seconds = max(0, ended - started) / 1e6
-    maintenance = measures.intended - measures.clock  # maintenance time before each request
-    counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
-    plan: Mapping[str, Any] = run.plan
-    warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
-    return {
-        "started": started,
-        "ended": ended,
-        "seconds": seconds,
-        "rate": len(measures.intended) / counted if counted else None,
-        "plan": cast(
-            "RunPlan", {name: _sanitise_plan_value(plan[name]) for name in _PLAN_KEYS if plan.get(name) is not None}
-        ),
-        "sequential": bool(plan.get("sequential")),
-        "interrupted": bool(plan.get("interrupted")),
-        "made_with": _sanitise_provenance(run.plan.get("made_with") or {}),
-        "warnings": [
-            *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
-            *list_caveats(run.plan, accounting, partly_read),
-        ],
-    }
+def _add_incidents(summary: Summary, facts: _Facts) -> None:
+    """Add the periods in which a component was down. One of the call center explains a share below its setting."""
+    incidents = find_incidents(facts.run, facts.measures)
+    if not incidents:
+        return
+    summary["incidents"] = incidents
+    reported = summary["reported"]
+    if not reported or reported["fits"]:
+        return
+    if not any(incident["target"] == CALL_CENTER for incident in incidents["list"]):
+        return
 
-
-def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
-    """Return what a "met" would hide: unchecked answers, surplus checks, unfollowed tasks and refused work."""
-    caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
-    if partly_read:
-        caveats.append(explain_partly_read(partly_read))
-    if surplus := plan.get("surplus_checks"):
-        caveats.append(_explain_surplus_checks(surplus))
-    if tasks := plan.get("independent_tasks"):
-        caveats.append(
-            _(
-                "durante la carga se publicó {tasks} sin el id de ninguna petición, así que no entra en estas cuentas; "
-                "«diagnose --prove» sí lo sigue",
-                tasks=clean(", ".join(tasks), MAX_MESSAGE_LENGTH),
-            )
-        )
-    if accounting and "experiment" in plan and (number := accounting["unexpected"]["count"]):
-        samples = accounting["unexpected"]["samples"]
-        caveats.append(
-            ngettext(
-                "la aplicación trabajó en {n} petición que había rechazado ({example}): publique la tarea después del "
-                "commit",
-                "la aplicación trabajó en {n} peticiones que había rechazado ({example}): publique la tarea después "
-                "del commit",
-                number,
-                n=count(number),
-                example=clean(f"{samples[0]['id']} {samples[0]['detail']}", MAX_MESSAGE_LENGTH) if samples else "…",
-            )
-        )
-    return caveats
-
-
-def _explain_surplus_checks(surplus: int) -> str:
-    return ngettext(
-        "durante la carga hubo {n} consulta más que peticiones, por un reintento en /status, otro cliente o "
-        "MONITOR_INTERVAL. Está en los dos archivos, pero no en estas cifras",
-        "durante la carga hubo {n} consultas más que peticiones, por un reintento en /status, otro cliente o "
-        "MONITOR_INTERVAL. Están en los dos archivos, pero no en estas cifras",
-        surplus,
-        n=count(surplus),
-    )
-
-
-def _sanitise_provenance(made_with: Provenance) -> Provenance:
-    """Sanitise every string. Only a diff keeps its line breaks."""
-    sanitised: Provenance = _sanitise_json(made_with)
-    if edits := made_with.get("edits"):
-        sanitised["edits"] = [{"file": clean(edit["file"]), "diff": clean_lines(edit["diff"])} for edit in edits]
-    return sanitised
-
-
-def _sanitise_json(value: Any) -> Any:
-    """Sanitise every string in a JSON value."""
-    if isinstance(value, Mapping):
-        return {clean(key): _sanitise_json(inner) for key, inner in value.items()}
-    if isinstance(value, list):
-        return [_sanitise_json(inner) for inner in value]
-    return value if value is None or isinstance(value, int | float) else clean(value)
-
-
-def _sanitise_plan_value(value: Any) -> Any:
-    return value if isinstance(value, int | float | list) else clean(value)
-
-
-def _sanitise_event(event: Event) -> EventEntry:
-    return {
-        "kind": event.kind,
-        "name": clean(event.name),
-        "at": event.at,
-        "code": event.code,
-        "detail": clean(translate_stored(event.detail)),
-    }
+    reported["fits"] = None  # 70 % instead of 90 % is no surprise after `receptor-down`
+    # An edit that lowers the share causes incidents too, so it stays the suspect unless they have another cause.
+    was_injected = any(event.kind is EventKind.INJECTED for event in facts.run.events)
+    if was_injected or facts.run.plan.get("receptor_has_outages"):
+        reported.pop("edited_files", None)
 
 
 def _serialise_share(share: Estimate) -> Share:
@@ -356,115 +393,13 @@ def _serialise_share(share: Estimate) -> Share:
     }
 
 
-def _summarize_downtime(
-    run: Run, measures: Measures, outages: Outages, effective_size: float, requirements: Sequence[Requirement]
-) -> Downtime:
-    """Summarise the outages. Only an open load, which does not wait for responses, gets an interval and verdict."""
-    target = next((requirement.value for requirement in requirements if requirement.subject == "service"), None)
-    can_prove = outages.observed and not is_closed_model(run.plan)
-    progress = measure_run_progress(run, measures)
-    downtime: Downtime = {
-        "observed": round(outages.observed),
-        "down": round(outages.down),
-        "outages": len(outages.lasted),
-        "longest": round(outages.longest),
-        "proven": judge_time(outages, effective_size, target, progress) if can_prove else None,
-    }
-    if unjudged := int(flag_unjudged(run, measures).sum()):
-        downtime["unjudged"] = unjudged
-        if proven := downtime["proven"]:
-            # These requests may hide an outage, and the share by time counts them as not served.
-            worst_case = judge_time(find_outages(measures.clock, measures.served), effective_size, None)
-            proven["low"] = min(proven["low"], worst_case["low"])
-    return downtime
-
-
-def _summarize_reported(run: Run, measures: Measures) -> ReportedShare | None:
-    """Return the share of `Disponible` among the answers, and whether it fits the receptor's setting."""
-    if not run.reconciled or "experiment" in run.plan:  # other systems have no receptor
-        return None
-    share = estimate_rate(measures.available[measures.answered])
-    setting = run.plan.get("receptor_availability")
-    self_check_interval = exact(share.good, share.total, _SELF_CHECK)
-    fits = (
-        bool(self_check_interval.low <= setting <= self_check_interval.high)
-        if setting is not None and share.bounded
-        else None
-    )
-    reported = cast(ReportedShare, {**_serialise_share(share), "setting": setting, "fits": fits})
-    if fits is False and (edited_files := run.plan.get("edited_files")):
-        reported["fits"] = None  # a tactic is meant to change the share
-        reported["edited_files"] = [clean(name) for name in edited_files]
-    return reported
-
-
-def _summarize_latency(values: Floats, known: bool) -> Latency:
-    """Return percentiles over all intended requests. Unanswered ones count as infinitely slow, shown as None."""
-    if not known or not len(values):
-        return {"count": 0, "unanswered": None}
-    missing = int(np.isnan(values).sum())
-    by_rank = compute_percentiles(np.nan_to_num(values, nan=_NEVER).astype(np.int64).tolist())
-    ranks = {rank: None if value == _NEVER else value for rank, value in by_rank.items()}
-    return cast("Latency", {"count": len(values) - missing, "unanswered": missing / len(values), **ranks})
-
-
-def _build_timeline(measures: Measures, effect: float) -> Timeline:
-    """Count intended and served requests per step, with the cumulative served share and its interval.
-
-    `effect` is the design effect of the whole run, so the last interval equals the verdict's (approximately, if an
-    outage is declared).
-    """
-    if not len(measures.intended):
-        return {
-            "start": 0,
-            "step": _STEPS[0],
-            "total": [],
-            "good": [],
-            "ratio": [],
-            "low": [],
-            "high": [],
-            "latency": {},
-        }
-    start = int(measures.intended[0])
-    span = (int(measures.intended[-1]) - start) / 1e6
-    step = next((step for step in _STEPS if span / step < _POINTS), max(_STEPS[-1], (span + 1) / _POINTS))
-    slot = (measures.intended - start) // round(step * 1e6)
-    total = np.bincount(slot)
-    good = np.bincount(slot, measures.served).astype(int)
-    cumulative_total = np.cumsum(total)
-    served = np.cumsum(good)
-    known = cumulative_total / effect >= MIN_EFFECTIVE_SIZE
-    low = np.where(known, lower_bounds(served / effect, cumulative_total / effect), 0.0)
-    high = np.where(known, upper_bounds(served / effect, cumulative_total / effect), 1.0)
-    latency = {
-        stage: _compute_step_percentiles(measures.stages[stage], slot, flag_untimed(measures, stage))
-        for stage in (GET, END_TO_END)
-    }
-    timeline: Timeline = {
-        "start": start,
-        "step": step,
-        "total": total.tolist(),
-        "good": good.tolist(),
-        "ratio": (served / cumulative_total).tolist(),
-        "low": low.tolist(),
-        "high": high.tolist(),
-        "latency": latency,
-    }
-    if (unavailable := measures.served & measures.answered & ~measures.available).any():
-        timeline["unavailable"] = np.bincount(slot, unavailable).astype(int).tolist()
-    return timeline
-
-
-def _compute_step_percentiles(values: Floats, slot: NDArray[np.int64], excluded: Flags) -> dict[str, list[int | None]]:
-    """Return percentiles per step: None for an empty step or a percentile that falls on an unanswered request."""
-    if np.isnan(values).all():
-        return {}
-    borders = np.searchsorted(slot[~excluded], np.arange(1, slot[-1] + 1))
-    steps = np.split(np.nan_to_num(values[~excluded], nan=_NEVER), borders)
-    ordered = [np.sort(step) for step in steps]
-    return {rank: [_pick_percentile(step, PERCENTILES[rank]) for step in ordered] for rank in _RANKS_OVER_TIME}
-
-
-def _pick_percentile(ordered: Floats, thousandths: int) -> int | None:
-    value = pick_percentile(ordered, thousandths) if len(ordered) else _NEVER  # type: ignore[arg-type]
-    return int(value) if value < _NEVER else None
+def has_unknowns(run: Run) -> bool:
+    """Return whether the outcome or the time of some request is unknown. `compare` is then inconclusive."""
+    if _list_missing_evidence(run, account_for_checks(run)):
+        return True
+    if has_client_limited(run):  # the load generator itself gave a request up, as when it ran out of sockets
+        return True
+    measures = measure_run(run)
+    has_untimed_answer = flag_untimed(measures, END_TO_END).any()
+    has_timed_answer = np.isfinite(measures.stages[END_TO_END]).any()  # without any, no latency is compared
+    return bool(has_untimed_answer and has_timed_answer)

@@ -15,6 +15,7 @@ from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import LiveRequests
 from experimento.faults.outcome import measure_result
 from experimento.faults.runner import FaultRun
+from experimento.faults.verdict_text import list_detection_lines
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.measures import measure_run
 from experimento.reports.detection import list_measured_rows
@@ -248,7 +249,7 @@ def test_the_report_shows_the_unavailable_answers_of_each_phase():
     text = " ".join(report.render_markdown([fault_run]).split())
     assert "el 100 % de las respuestas fue «No disponible :(», frente al 0 % antes del fallo" in text.replace("\\", "")
     assert "| receptor-down | 0 % | 100 % | 0 % |" in text
-    assert report.list_detection_lines(fault_run)[0].split()[:3] == ["Enmascaramiento:", "0", "%"]
+    assert list_detection_lines(fault_run)[0].split()[:3] == ["Enmascaramiento:", "0", "%"]
 
 
 def count_simulated_passes(usual, during, runs):

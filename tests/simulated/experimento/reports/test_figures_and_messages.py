@@ -17,6 +17,7 @@ from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
 from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.runner import FaultRun
+from experimento.faults.verdict_text import count_deciding_repetitions
 from experimento.judgement.measures import measure_run
 from experimento.judgement.wording import format_sentences
 from experimento.reports import formats
@@ -132,7 +133,7 @@ def test_an_inconclusive_fault_is_explained_in_short_sentences(code):
         fault_run = play_fault(run)
         text = "\n".join(fault_report.list_requirement_lines(fault_run))
     assert max(len(sentence.split(" ")) for sentence in re.split(r"\. |\n *", text)) <= 25
-    assert fault_report.count_deciding_repetitions([fault_run]) == 72
+    assert count_deciding_repetitions([fault_run]) == 72
 
 
 def test_a_line_of_a_monitor_is_not_split_into_sentences():

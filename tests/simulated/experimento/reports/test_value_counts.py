@@ -12,6 +12,7 @@ from experimento.faults import report as fault_report
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
+from experimento.faults.report_json import serialise_fault_run
 from experimento.faults.runner import FaultRun
 from experimento.judgement.summary import summarize
 from experimento.judgement.value_counts import MOST_LISTED, count_values, has_new_main_value
@@ -144,7 +145,7 @@ def test_the_periods_are_those_of_the_faults_table_also_in_the_stored_run(tmp_pa
 
     store_fault_times(folder, run, result.times)
     stored = json.loads((folder / "summary.json").read_text())["count_by"]
-    assert stored == judge_folder(folder, ())["count_by"] == fault_report.serialise_fault_run(fault_run)["count_by"]
+    assert stored == judge_folder(folder, ())["count_by"] == serialise_fault_run(fault_run)["count_by"]
 
 
 def test_the_pause_between_two_injections_counts_as_after():

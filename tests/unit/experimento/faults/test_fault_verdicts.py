@@ -23,7 +23,9 @@ from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS, build_application_faults
 from experimento.faults.journal_times import find_replacement_time
 from experimento.faults.outcome import measure_result
+from experimento.faults.report_json import serialise_fault_run
 from experimento.faults.runner import FaultRun
+from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
@@ -169,10 +171,10 @@ SLOW = make_run(72, gap=SECOND // 3, requirements=["service>=50%"])
 )
 def test_the_table_has_the_verdict_of_the_judge(run: Run, expected: Exit, tmp_path: Path) -> None:
     row = played(run)
-    assert table.pick_worst_exit([row]) == judge_folder(write_run(run, tmp_path / "run"), ())["exit"] == expected
+    assert pick_worst_exit([row]) == judge_folder(write_run(run, tmp_path / "run"), ())["exit"] == expected
     words = {0: "cumple", 1: "no cumple: ", 2: "no concluyente: ", 3: "hay peticiones perdidas"}
-    assert table.describe_verdict(row).startswith(words[expected])
-    assert table.serialise_fault_run(row)["exit"] == expected
+    assert describe_verdict(row).startswith(words[expected])
+    assert serialise_fault_run(row)["exit"] == expected
     signs = {line[0] for line in table.list_requirement_lines(row)}
     assert ("✕" in signs, signs == {"✓"}) == (expected in (Exit.NOT_MET, Exit.BROKEN), expected is Exit.MET)
 
@@ -190,7 +192,7 @@ def test_zero_losses_are_not_reported_while_requests_are_unknown() -> None:
 def test_a_fault_that_came_after_the_load_is_not_met() -> None:
     row = played(make_run(1000))  # 5 s
     assert row.exit is Exit.INCONCLUSIVE
-    assert "la carga terminó antes" in table.describe_verdict(row)
+    assert "la carga terminó antes" in describe_verdict(row)
     assert table.list_requirement_lines(row)[0].startswith(
         "≈ la carga terminó antes"
     )  # although both requirements are met

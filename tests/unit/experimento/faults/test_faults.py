@@ -25,6 +25,7 @@ from experimento.faults.outcome import FaultResult, find_longest_wait, list_shor
 from experimento.faults.runner import FaultRun
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, load_described_system
+from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
@@ -76,7 +77,7 @@ def test_unknown_outcomes_get_a_short_verdict_that_blames_no_service_and_repeats
     fault_run = FaultRun(FAULTS["platform-pause"], result=result)
     checklist = "\n".join(table.list_requirement_lines(fault_run))
     assert shortfalls == []
-    assert table.describe_verdict(fault_run).endswith("nadie dice qué fue de las peticiones aceptadas")
+    assert describe_verdict(fault_run).endswith("nadie dice qué fue de las peticiones aceptadas")
     assert checklist.count("el cuerpo de la respuesta") == checklist.count("otros ids") == 1
 
 
@@ -149,7 +150,7 @@ def test_a_loss_or_a_duplicate_always_breaks_the_accounting() -> None:
     for found in ({"lost": 1}, {"lost_checks": 1}, {"duplicated": 2}):
         assert judged(run_of(made, **found))[1] == ["accounting"]
     played = FaultRun(FAULTS[NOTHING], None, judged(run_of(made, lost=3))[0])
-    assert table.pick_worst_exit([played]) is Exit.BROKEN
+    assert pick_worst_exit([played]) is Exit.BROKEN
     assert "la contabilidad no cuadra" in table.render_markdown([played])
 
 
@@ -157,7 +158,7 @@ def test_a_check_still_in_flight_at_the_end_is_reported_as_held() -> None:
     run = run_of([record(at, user) for at, user in every_quarter()])
     found, wrong = judged(replace(run, reconciliation={"in_flight": 2}))
     assert (found.held, wrong) == (2, ["held"])
-    assert "2 siguen sin respuesta" in table.describe_verdict(FaultRun(FAULTS["platform-pause"], run, found))
+    assert "2 siguen sin respuesta" in describe_verdict(FaultRun(FAULTS["platform-pause"], run, found))
 
 
 def test_an_unreconciled_fault_run_is_inconclusive() -> None:
@@ -165,9 +166,9 @@ def test_an_unreconciled_fault_run_is_inconclusive() -> None:
     found, wrong = judged(replace(run, reconciliation=None))
     played = FaultRun(FAULTS["platform-pause"], run, found)
     assert (found.lost, found.duplicated, wrong) == (None, None, [])
-    assert table.pick_worst_exit([played]) is Exit.INCONCLUSIVE
+    assert pick_worst_exit([played]) is Exit.INCONCLUSIVE
     assert "| — | — |" in table.render_markdown([played])
-    assert "sin contabilizar" in table.describe_verdict(played)
+    assert "sin contabilizar" in describe_verdict(played)
 
 
 def test_a_described_system_without_processes_is_not_the_suite(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -228,7 +229,7 @@ def test_a_failed_action_is_reported_with_its_reason() -> None:
     runs[1]["exception"] = ["chaoslib.exceptions.ActivityFailed: comun.errors.SuiteError: a.toml: no existe"]
     assert list_errors(journal(run=runs)) == ["inject: a.toml: no existe"]
     played = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))))
-    assert table.pick_worst_exit([played]) is Exit.UNAVAILABLE
+    assert pick_worst_exit([played]) is Exit.UNAVAILABLE
 
 
 def test_an_error_of_the_load_is_said_once_and_points_to_its_output() -> None:
@@ -252,7 +253,7 @@ def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() ->
     assert "<script>" not in page
     assert explain_assumption(good.result.summary["requirements"][0]) in page.partition('id="method"')[2]
     assert "<b>&lt;" not in page
-    assert table.pick_worst_exit([good]) is Exit.MET
+    assert pick_worst_exit([good]) is Exit.MET
 
 
 def test_faults_that_need_the_suite_are_not_offered_for_other_systems() -> None:

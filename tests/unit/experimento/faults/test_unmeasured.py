@@ -16,7 +16,8 @@ from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults.catalogue import FAULTS, NOTHING
 from experimento.faults.outcome import measure_result
-from experimento.faults.report import build_row, format_summary_line, serialise_fault_run
+from experimento.faults.report import build_row, format_summary_line
+from experimento.faults.report_json import serialise_fault_run
 from experimento.faults.runner import FaultRun
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize

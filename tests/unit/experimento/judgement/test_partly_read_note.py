@@ -7,6 +7,8 @@ import pytest
 from experimento.capacity import report as capacity_report
 from experimento.capacity.search import Capacity, LoadProbe
 from experimento.faults import report as fault_report
+from experimento.faults.report_json import serialise_fault_run
+from experimento.faults.verdict_text import describe_verdict
 from experimento.reports.formats import FORMATS, render
 from experimento.reports.judge_folder import judge_folder
 from experimento.workload.run import FinishedRun
@@ -49,7 +51,7 @@ def test_a_capacity_has_the_note_and_the_advice(summary, tmp_path):
 
 def test_a_fault_has_the_note_and_the_advice():
     fault_run = played(leave_one_early(HEALTHY))
-    assert fault_report.describe_verdict(fault_run) == f"cumple {NOTE}"
+    assert describe_verdict(fault_run) == f"cumple {NOTE}"
     assert fault_report.build_answer([fault_run]).headline == f"Cumple {NOTE}"
     assert ADVICE in "".join(fault_report.list_requirement_lines(fault_run))
-    assert fault_report.serialise_fault_run(fault_run)["partly_read"] == 1
+    assert serialise_fault_run(fault_run)["partly_read"] == 1

@@ -1,0 +1,72 @@
+"""Serialise the result of a fault as a row of `faults.json`. Programs read it, so every field keeps its type."""
+
+from typing import Any
+
+from experimento.faults.outcome import FaultResult, Phase
+from experimento.faults.runner import FaultRun
+from experimento.faults.verdict_text import STATES, get_diagnoses
+from experimento.judgement.unmeasured import get_measured_count, publish_figures, withhold_figures
+from experimento.judgement.wording import (
+    count_partly_read,
+)
+
+
+def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
+    """Return a fault's result as a JSON object. Times are in microseconds."""
+    row: dict[str, Any] = {"fault": played.fault.name, "verdict": STATES[played.exit], "exit": int(played.exit)}
+    if partly_read := count_partly_read(played.summary):
+        row["partly_read"] = partly_read
+    row["failed"] = list(played.failed)
+    row["shortfalls"] = played.shortfalls
+    row["recovers"] = round(played.fault.recovers * 1e6)
+    if diagnoses := get_diagnoses(played):
+        row["diagnoses"] = diagnoses
+    if played.report:
+        row["report"] = played.report
+    if played.result:
+        row |= _serialise_result(played.result, played.recovery)
+    return row
+
+
+def _serialise_result(result: FaultResult, recovery: int | None) -> dict[str, Any]:
+    """Return the figures. `unmeasured` names those that a report shows as a dash, although they are numbers here."""
+    summary = result.summary
+    accounting = summary.get("accounting")
+    measured = {
+        "lost": result.lost,
+        "duplicated": result.duplicated,
+        "held": result.held or get_measured_count(accounting, "in_flight"),
+        "unknown": result.unknown,
+        "outage": result.outage or None,
+        "recovery": recovery,
+    }
+    placeholders = {"held": 0, "unknown": 0, "outage": 0, "recovery": result.recovery}
+    has_whole_evidence = accounting and not accounting["unknown"] and not accounting["partial"]
+    if has_whole_evidence:  # otherwise these two are null in every release
+        placeholders |= {"lost": 0, "duplicated": 0}
+    withheld = {name: value for name, value in placeholders.items() if measured[name] is None and value is not None}
+    figures = {
+        **{name: getattr(result, name) for name in ("injected", "undone", "accepted")},
+        **measured,
+        "withheld": withheld,
+        "steady": result.steady,
+        **{name: summary.get(name, []) for name in ("requirements", "gaps")},
+        **{name: summary[name] for name in ("masked", "detection", "count_by") if name in summary},
+        **{name: _serialise_phase(getattr(result, name)) for name in ("before", "during", "after", "whole")},
+    }
+    return dict(publish_figures(figures))
+
+
+def _serialise_phase(phase: Phase) -> dict[str, Any]:
+    service = phase.service
+    figures = {
+        "good": service.good,
+        "total": service.total,
+        "low": service.interval.low if service.bounded else None,
+        "high": service.interval.high if service.bounded else None,
+        "by_time": phase.by_time,
+        **({} if phase.unavailable is None else {"unavailable": phase.unavailable}),
+    }
+    if phase.is_unjudged:
+        withhold_figures(figures, "good", "low", "high", "by_time")
+    return figures

@@ -1,0 +1,147 @@
+"""Describe the circumstances of a run for its summary: its load, machine and code, its events, and its warnings.
+
+None of this changes the verdict. The texts come from the run's folder, so each is sanitised.
+"""
+
+from collections.abc import Mapping
+from typing import Any, cast
+
+import numpy as np
+
+from comun.i18n.figures import count
+from comun.i18n.language import _, ngettext
+from comun.text import clean, clean_lines
+from experimento.judgement.downtime import Outages, list_outages
+from experimento.judgement.measures import (
+    Measures,
+)
+from experimento.judgement.models import (
+    Accounting,
+    EventEntry,
+    Events,
+    RunInfo,
+)
+from experimento.judgement.wording import explain_partly_read, explain_status_only
+from experimento.runs.events import Event
+from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
+from experimento.runs.models import Provenance, RunPlan
+from experimento.runs.run_folder import Run
+
+_SOURCES = ("supervisor", "monitor")  # of events
+_PLAN_KEYS = (  # plan keys copied to the summary
+    *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
+    *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
+    "independent_tasks",
+    "system_options",
+    "surplus_checks",
+)
+
+
+def describe_run(run: Run, measures: Measures, accounting: Accounting | None, partly_read: int) -> RunInfo:
+    """Return when and how the run was made. `partly_read` counts the responses that were left before their end."""
+    started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
+    ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
+    seconds = max(0, ended - started) / 1e6
+    maintenance = measures.intended - measures.clock  # maintenance time before each request
+    counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
+    plan: Mapping[str, Any] = run.plan
+    warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
+    return {
+        "started": started,
+        "ended": ended,
+        "seconds": seconds,
+        "rate": len(measures.intended) / counted if counted else None,
+        "plan": cast(
+            "RunPlan", {name: _sanitise_plan_value(plan[name]) for name in _PLAN_KEYS if plan.get(name) is not None}
+        ),
+        "sequential": bool(plan.get("sequential")),
+        "interrupted": bool(plan.get("interrupted")),
+        "made_with": _sanitise_provenance(run.plan.get("made_with") or {}),
+        "warnings": [
+            *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
+            *list_caveats(run.plan, accounting, partly_read),
+        ],
+    }
+
+
+def describe_events(run: Run, measures: Measures, outages: Outages) -> Events:
+    """Return what happened during the run, such as a restart or an outage."""
+    source = run.plan.get("events_from")
+    return {
+        "source": source if source in _SOURCES else None,
+        "list": [_sanitise_event(event) for event in run.events],
+        "stretches": list_outages(outages, run.counted, measures.intended - measures.clock),
+    }
+
+
+def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
+    """Return what a "met" would hide: unchecked answers, surplus checks, unfollowed tasks and refused work."""
+    caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
+    if partly_read:
+        caveats.append(explain_partly_read(partly_read))
+    if surplus := plan.get("surplus_checks"):
+        caveats.append(_explain_surplus_checks(surplus))
+    if tasks := plan.get("independent_tasks"):
+        caveats.append(
+            _(
+                "durante la carga se publicó {tasks} sin el id de ninguna petición, así que no entra en estas cuentas; "
+                "«diagnose --prove» sí lo sigue",
+                tasks=clean(", ".join(tasks), MAX_MESSAGE_LENGTH),
+            )
+        )
+    if accounting and "experiment" in plan and (number := accounting["unexpected"]["count"]):
+        samples = accounting["unexpected"]["samples"]
+        caveats.append(
+            ngettext(
+                "la aplicación trabajó en {n} petición que había rechazado ({example}): publique la tarea después del "
+                "commit",
+                "la aplicación trabajó en {n} peticiones que había rechazado ({example}): publique la tarea después "
+                "del commit",
+                number,
+                n=count(number),
+                example=clean(f"{samples[0]['id']} {samples[0]['detail']}", MAX_MESSAGE_LENGTH) if samples else "…",
+            )
+        )
+    return caveats
+
+
+def _explain_surplus_checks(surplus: int) -> str:
+    return ngettext(
+        "durante la carga hubo {n} consulta más que peticiones, por un reintento en /status, otro cliente o "
+        "MONITOR_INTERVAL. Está en los dos archivos, pero no en estas cifras",
+        "durante la carga hubo {n} consultas más que peticiones, por un reintento en /status, otro cliente o "
+        "MONITOR_INTERVAL. Están en los dos archivos, pero no en estas cifras",
+        surplus,
+        n=count(surplus),
+    )
+
+
+def _sanitise_provenance(made_with: Provenance) -> Provenance:
+    """Sanitise every string. Only a diff keeps its line breaks."""
+    sanitised: Provenance = _sanitise_json(made_with)
+    if edits := made_with.get("edits"):
+        sanitised["edits"] = [{"file": clean(edit["file"]), "diff": clean_lines(edit["diff"])} for edit in edits]
+    return sanitised
+
+
+def _sanitise_json(value: Any) -> Any:
+    """Sanitise every string in a JSON value."""
+    if isinstance(value, Mapping):
+        return {clean(key): _sanitise_json(inner) for key, inner in value.items()}
+    if isinstance(value, list):
+        return [_sanitise_json(inner) for inner in value]
+    return value if value is None or isinstance(value, int | float) else clean(value)
+
+
+def _sanitise_plan_value(value: Any) -> Any:
+    return value if isinstance(value, int | float | list) else clean(value)
+
+
+def _sanitise_event(event: Event) -> EventEntry:
+    return {
+        "kind": event.kind,
+        "name": clean(event.name),
+        "at": event.at,
+        "code": event.code,
+        "detail": clean(translate_stored(event.detail)),
+    }
