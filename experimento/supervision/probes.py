@@ -19,7 +19,7 @@ from comun.secrets import mask_url
 from comun.store import entries, heartbeat, role_errors
 from comun.store.outbox import Outbox
 from comun.store.service_states import ServiceReport, write_services
-from experimento.supervision.console.dead_letter_notices import NewestLetter
+from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
 from observatorio.watch.alerts.health import ChannelFailure, read_failures
 

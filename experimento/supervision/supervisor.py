@@ -19,9 +19,9 @@ from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision import policy, rollback, windows
 from experimento.supervision.child import Child
 from experimento.supervision.console.console import KEPT_LINES, Console
-from experimento.supervision.console.dead_letter_notices import Notices
 from experimento.supervision.console.problem_notices import ProblemNotices
 from experimento.supervision.console.table import mark_held
+from experimento.supervision.dead_letter_notices import Notices
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer

@@ -1,6 +1,6 @@
 import pytest
 
-from experimento.supervision.console.dead_letter_notices import NewestLetter, Notices
+from experimento.supervision.dead_letter_notices import NewestLetter, Notices
 
 STARTED = 1_000.0
 
