@@ -10,7 +10,12 @@ from weakref import WeakKeyDictionary
 
 import orjson
 from flask import Flask, Response, current_app, has_request_context, request
-from werkzeug.exceptions import BadRequest, HTTPException, InternalServerError
+from werkzeug.exceptions import (
+    BadRequest,
+    HTTPException,
+    InternalServerError,
+    Unauthorized,  # noqa: F401 for a check of your own in this file
+)
 from werkzeug.wrappers import Request
 
 from comun.access import Environ, Guard, make_guard

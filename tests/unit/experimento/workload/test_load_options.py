@@ -100,7 +100,10 @@ def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> RunSpec:
     def note(order: RunSpec, *_args: object, **_how: object) -> Any:
         orders.append(order)
         return SimpleNamespace(
-            attack=SimpleNamespace(records=[]), exit=Exit.MET, summary={"exit": Exit.MET, "run": {"interrupted": False}}
+            folder=Path("no-run"),
+            attack=SimpleNamespace(records=[]),
+            exit=Exit.MET,
+            summary={"exit": Exit.MET, "run": {"interrupted": False}},
         )
 
     monkeypatch.setattr(cli_load, "run_and_report", note)
