@@ -133,5 +133,5 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
         assert statuses == [401, 401, 200]
-        # test_edited_roles.py has the cases of the second, and test_student_guides.py follows the others.
-        assert list(reader.sections) == ["Add an availability tactic", "When an edit fails", "Configuring the receptor"]
+        # test_edited_roles.py has the cases of the first, and test_student_guides.py follows the second.
+        assert list(reader.sections) == ["When an edit fails", "Configuring the receptor"]
