@@ -1,13 +1,26 @@
-"""Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first."""
+"""Group the risks and harms of a diagnosis into one finding for each thing to fix, and put the worst first.
+
+The proof has already judged and rated each trial. This module decides which results share a number in the report, and
+`report.findings_text` then puts them into words. `accept NUMBER` uses the same order.
+
+- A *harm* is one thing that one fault did, such as a second charge. A *doubt* is a harm of the kind `UNDECIDED`.
+- A harm's *gap* is the effect that failed, or that the crash came just before.
+- A *risk* is what the settings allow, such as a loss through early acknowledgement. It is a *trade-off* if every value
+  of that setting has a cost. It is *observed* if it was recorded without a fault, like a publication before its commit.
+- A *verdict* is one cause, with its risk if it has one, and with the state of its evidence.
+- A *finding* has all the harms and verdicts that one change would end.
+"""
+
+from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
-from itertools import takewhile
 from typing import NamedTuple
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import Coverage, Offer
 from experimento.diagnosis.harms import list_harms
@@ -27,6 +40,28 @@ from experimento.proof.model.points import EffectDifference, RequestEffect, list
 from experimento.proof.model.severity import UNRATED, Rating, Severity
 
 _UNACKNOWLEDGED = (Diagnosis.EARLY_ACK, Diagnosis.KILLED_CHILD)  # one change of the settings removes both
+_UNKNOWN_LINE = "?"
+
+
+def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
+    """Return the things to fix, the worst first. Limits and accepted outcomes are left out.
+
+    Three crashes that each repeat the same charge are one finding. A mail that they also repeat is another.
+    """
+    verdicts = select_reported_verdicts(report)
+    coverage = Coverage(report)  # what the `[[accept]]` tables cover
+    pieces = _list_harm_pieces(report, verdicts, coverage) + _list_risk_pieces(report, verdicts)
+    findings = [_merge_pieces(group, coverage, report) for group in _group_pieces(pieces)]
+    return sorted(findings, key=_rank_finding)
+
+
+def list_places(report: DiagnosisReport) -> list[str]:
+    """Return every `file:line` whose source a report may show."""
+    places = []
+    for finding in rank_findings(report):
+        places += finding.places
+        places += [line for effect in finding.effects for line in list_lines(effect)]
+    return list(dict.fromkeys(places))
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +70,18 @@ class RankedFinding:
 
     verdicts: Sequence[RiskVerdict]  # usually one
     harms: Sequence[Harm] = ()  # none if only the settings or the records show it
-    offers: Sequence[Offer] = ()  # the tables that accept it
+    offers: Sequence[Offer] = ()  # the `[[accept]]` tables that would accept it
     lock: RequestEffect | None = None  # the key in Redis that stops a second run
+
+    @property
+    def main_verdict(self) -> RiskVerdict:
+        """The verdict whose risk the report explains: the first in the catalogue of causes."""
+        return self.verdicts[0]
+
+    @property
+    def main_harm(self) -> Harm | None:
+        """The harm whose story and remedy are shown: the likeliest of the worst."""
+        return min(self.harms, key=rank_harm, default=None)
 
     @property
     def risks(self) -> list[Risk]:
@@ -45,11 +90,16 @@ class RankedFinding:
 
     @property
     def rating(self) -> Rating:
-        """The rating of its worst harm, unless a risk of the settings is worse or is its whole cause."""
-        ratings = [risk.rating for risk in self.risks if risk.diagnosis.cause.is_observed]
-        ratings += [self.main_harm.rating] if self.main_harm else []
-        ratings += [risk.rating for risk in self.risks]
-        return min(ratings, key=lambda rating: rating.severity is Severity.LOW, default=UNRATED)
+        """Its severity with the reasons: the first high one of these candidates, or else the first of them."""
+        # An observed risk is the whole cause of its harms. Any other risk decides only if it is worse than they are.
+        candidates = [risk.rating for risk in self.risks if risk.diagnosis.cause.is_observed]
+        if harm := self.main_harm:
+            candidates.append(harm.rating)
+        candidates += [risk.rating for risk in self.risks]
+        for rating in candidates:
+            if rating.severity is Severity.HIGH:
+                return rating
+        return candidates[0] if candidates else UNRATED
 
     @property
     def severity(self) -> Severity:
@@ -57,9 +107,14 @@ class RankedFinding:
 
     @property
     def worst_harms(self) -> list[Harm]:
-        """The harms that have its severity."""
+        """The harms that have its severity. There are none if its harms are low, and only a risk makes it high."""
         severity = self.severity
         return [harm for harm in self.harms if harm.severity is severity]
+
+    @property
+    def state(self) -> RiskState:
+        """The strongest evidence among its verdicts. `RiskState` lists the strongest first."""
+        return min((verdict.state for verdict in self.verdicts), key=list(RiskState).index)
 
     @property
     def is_shown(self) -> bool:
@@ -69,6 +124,7 @@ class RankedFinding:
 
     @property
     def is_demonstrated(self) -> bool:
+        """Whether the proof saw it happen with its severity, and also established its cause."""
         return self.is_shown and self.state.is_seen
 
     @property
@@ -84,50 +140,45 @@ class RankedFinding:
         return not self.harms and all(risk.is_outside_request for risk in worst_risks)
 
     @property
-    def state(self) -> RiskState:
-        return min((verdict.state for verdict in self.verdicts), key=list(RiskState).index)
-
-    @property
     def effects(self) -> list[EffectDifference]:
-        """Each effect that its crashes lost, repeated or left in doubt, once."""
-        distinct: dict[EffectDifference, EffectDifference] = {}
+        """Each effect that its faults lost, repeated or left in doubt, once.
+
+        If two trials repeat the same write, it keeps the counts of the first, and the changed columns of both.
+        """
+        merged: dict[EffectDifference, EffectDifference] = {}
         for harm in self.harms:
             for effect in harm.effects:
-                key = replace(effect, count=0, expected=0, changed=())
-                first = distinct.get(key, effect)
-                distinct[key] = replace(first, changed=tuple(dict.fromkeys(first.changed + effect.changed)))
-        return list(distinct.values())
-
-    @property
-    def main_harm(self) -> Harm | None:
-        """The harm whose story and remedy are shown: the likeliest of the worst."""
-        return min(self.harms, key=rank_harm, default=None)
+                identity = replace(effect, count=0, expected=0, changed=())
+                earlier = merged.get(identity, effect)
+                columns = dict.fromkeys(earlier.changed + effect.changed)
+                merged[identity] = replace(earlier, changed=tuple(columns))
+        return list(merged.values())
 
     @property
     def paths(self) -> list[list[str]]:
-        """The calls to look at, the most telling first, each as its lines from the outside in. A setting has none."""
+        """The calls to look at, the likeliest to need the fix first. A setting has none.
+
+        A *path* is one call's source lines from the task inwards, such as `["tasks.py:9", "mail.py:51"]`.
+        """
+        # First the code that causes the harm.
         paths = [list_lines(self.lock)] if self.lock else []
         paths += [[harm.failed_handler] for harm in self.harms if harm.failed_handler]
-        harms = sorted(self.harms, key=rank_harm)
-        for harm in harms[:1]:
-            paths += [harm.racy_lock.split(" → ")] if harm.racy_lock else []
-            paths += [list_lines(effect) for effect in harm.effects if effect.is_partial_total]
-            if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
-                paths += map(list_lines, _list_claims(harm))
-            if harm.cause is Diagnosis.STALE_LOCK:
-                paths += [[str(fact.values.get("where", "?"))] for fact in harm.finding.evidence]
+        if main_harm := self.main_harm:
+            paths += _list_cause_paths(main_harm)
         for verdict in self.verdicts:
-            if verdict.risk and verdict.diagnosis.cause.is_observed:
-                paths += [[str(verdict.risk.fact.values.get(name, "?"))] for name in ("where", "written")]
-        for harm in harms:
-            if harm.is_repeat or harm.kind is HarmKind.UNDECIDED:
-                paths += map(list_lines, harm.effects)
-            elif harm.gap and (harm.is_in_code or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS):
-                paths.append(list_lines(harm.gap))
+            if verdict.risk and verdict.diagnosis.cause.is_observed:  # an early publication, and its uncommitted write
+                paths += [_read_path(verdict.risk.fact, "where"), _read_path(verdict.risk.fact, "written")]
+
+        # Then the code that suffers it.
+        for harm in sorted(self.harms, key=rank_harm):
+            paths += _list_damage_paths(harm)
+
+        # Last, what each error left behind, and the call that failed.
         for harm in self.harms:
             if harm.is_error and harm.gap:
-                paths += [*map(list_lines, harm.left), list_lines(harm.gap)]
-        return [path for path in paths if path not in ([], ["?"])]
+                paths += map(list_lines, harm.left)
+                paths.append(list_lines(harm.gap))
+        return [path for path in paths if path not in ([], [_UNKNOWN_LINE])]
 
     @property
     def places(self) -> list[str]:
@@ -136,57 +187,53 @@ class RankedFinding:
 
 
 class _Piece(NamedTuple):
-    """A harm, or one effect of a repeat. Pieces that share a key have one fix."""
+    """A part of a finding: a harm, or a risk that no fault demonstrated. Pieces that share a key have one fix."""
 
     verdict: RiskVerdict
-    harm: Harm | None  # None if no fault demonstrated the risk
-    keys: set[Hashable]
+    harm: Harm | None
+    keys: set[Hashable]  # each stands for something to change, such as a setting, a task's mail or a lock
 
     @property
     def is_low(self) -> bool:
         return self.harm is not None and self.harm.severity is Severity.LOW
 
 
-def rank_findings(report: DiagnosisReport) -> list[RankedFinding]:
-    """Return the things to fix, the worst first. Limits and accepted outcomes are left out."""
-    verdicts = select_reported_verdicts(report)
-    coverage = Coverage(report)
+def _list_harm_pieces(report: DiagnosisReport, verdicts: Sequence[RiskVerdict], coverage: Coverage) -> list[_Piece]:
+    """Return a piece for each harm that is not accepted. Each repeated effect counts as a harm of its own."""
     harms = separate_harms(map(coverage.drop_accepted_repeats, list_harms(report)))
-    error_doubts = {(harm.task, harm.cause) for harm in harms if harm.kind is HarmKind.UNDECIDED and harm.is_error}
+    error_doubts = set()
+    if report.suite_version:  # a stored diagnosis of release 1.6 has no version, and keeps its findings
+        error_doubts = {(harm.task, harm.cause) for harm in harms if harm.kind is HarmKind.UNDECIDED and harm.is_error}
+
     pieces = []
     for harm in harms:
         verdict = _find_verdict(harm, verdicts, report)
+        # A harm that is accepted by its outcome, like a second charge, is grouped by its place in the code.
+        # Any other is grouped by its cause.
         outcome = "" if verdict.diagnosis.cause.is_observed else coverage.choose_offered_outcome(harm)
-        keys = list_code_keys(harm, harms, outcome) if outcome else {_identify_setting(verdict)}
-        # One task's doubt must not be accepted with another's. A stored diagnosis of release 1.6 keeps its findings.
-        if harm.kind is HarmKind.UNDECIDED and (harm.task, harm.cause) in error_doubts and report.suite_version:
+        keys = list_code_keys(harm, harms, outcome) if outcome else {_identify_cause(verdict)}
+        # Accepting a doubt about an error in `charge` must not also accept one in `ship`.
+        if harm.kind is HarmKind.UNDECIDED and (harm.task, harm.cause) in error_doubts:
             keys = {(key, harm.task) for key in keys}
         pieces.append(_Piece(verdict, harm, keys | list_lock_keys(harm)))
+    return pieces
 
+
+def _list_risk_pieces(report: DiagnosisReport, verdicts: Sequence[RiskVerdict]) -> list[_Piece]:
+    """Return a piece for each risk that no fault demonstrated. Without a proof, each stays a finding of its own."""
+    pieces = []
     for verdict in verdicts:
         if not verdict.findings:
-            pieces.append(_Piece(verdict, None, {_identify_setting(verdict) if report.is_proved else id(verdict)}))
-    findings = [_merge_pieces(group, coverage, report) for group in _connect(pieces)]
-    return sorted(findings, key=_rank_finding)
-
-
-def list_places(report: DiagnosisReport) -> list[str]:
-    """Return every `file:line` whose source a report may show."""
-    places = []
-    for finding in rank_findings(report):
-        places += finding.places
-        places += [line for effect in finding.effects for line in list_lines(effect)]
-    return list(dict.fromkeys(places))
-
-
-def _list_claims(harm: Harm) -> list[RequestEffect]:
-    """Return the writes that may turn the next run away, the latest first. Those after the gap are other items'."""
-    earlier = list(takewhile(lambda effect: not harm.gap or effect.site != harm.gap.site, harm.left))
-    return [effect for effect in reversed(earlier or harm.left[:1]) if effect.kind.is_store]
+            key = _identify_cause(verdict) if report.is_proved else id(verdict)
+            pieces.append(_Piece(verdict, harm=None, keys={key}))
+    return pieces
 
 
 def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: DiagnosisReport) -> RiskVerdict:
-    """Return the verdict that counts a harm. A fault before a late commit goes with that early publication."""
+    """Return the verdict of the risk that predicted a harm, or else the verdict of the harm's own cause.
+
+    A view publishes `charge`, and dies before it commits the order. That harm goes with the early publication.
+    """
     if risk := choose_risk(harm.finding, report.risks):
         return next(verdict for verdict in verdicts if verdict.risk is risk)
     if harm.mechanism is Mechanism.EARLY_PUBLICATION:
@@ -196,22 +243,26 @@ def _find_verdict(harm: Harm, verdicts: Sequence[RiskVerdict], report: Diagnosis
     return next(verdict for verdict in verdicts if not verdict.risk and verdict.diagnosis is harm.cause)
 
 
-def _identify_setting(verdict: RiskVerdict) -> Hashable:
+def _identify_cause(verdict: RiskVerdict) -> Hashable:
+    """Return a key that only this verdict has. Early acknowledgement and a killed pool process share theirs."""
     return _UNACKNOWLEDGED if verdict.diagnosis in _UNACKNOWLEDGED else id(verdict)
 
 
-def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
-    """Group the pieces that share a key, directly or through other pieces. Their order is kept.
+def _group_pieces(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
+    """Return the groups of pieces that share a key, directly or through other pieces. Their order is kept.
 
-    A low harm does not join two high findings, which would hide the story of one. It goes with the more similar one.
+    A low harm may share keys with both a lost charge and a lost mail that are high. It does not unite them, which
+    would hide the story of one. It joins the one with which it shares more keys.
     """
-    families = _join_key_sets(piece.keys for piece in pieces)
-    high_cores = _join_key_sets(piece.keys for piece in pieces if not piece.is_low)
+    linked_key_sets = _join_key_sets(piece.keys for piece in pieces)
+    high_key_sets = _join_key_sets(piece.keys for piece in pieces if not piece.is_low)
 
     def choose_group(piece: _Piece) -> frozenset[Hashable]:
-        family = next(keys for keys in families if piece.keys <= keys)
-        cores = [core for core in high_cores if core <= family]
-        return max(cores, key=lambda core: len(core & piece.keys), default=family)
+        linked_keys = next(keys for keys in linked_key_sets if piece.keys.issubset(keys))
+        high_groups = [keys for keys in high_key_sets if keys.issubset(linked_keys)]
+        if not high_groups:  # all the linked pieces are low, so they stay together
+            return linked_keys
+        return max(high_groups, key=lambda keys: len(keys & piece.keys))
 
     groups = defaultdict(list)
     for piece in pieces:
@@ -220,38 +271,98 @@ def _connect(pieces: Sequence[_Piece]) -> Iterable[list[_Piece]]:
 
 
 def _join_key_sets(key_sets: Iterable[set[Hashable]]) -> list[frozenset[Hashable]]:
-    """Unite the sets that overlap, until none do."""
+    """Return the unions of the sets that overlap: {a, b}, {b, c} and {d} give {a, b, c} and {d}."""
     unions: list[frozenset[Hashable]] = []
     for keys in key_sets:
-        joined = frozenset(keys).union(*(union for union in unions if union & keys))
-        unions = [union for union in unions if not union & joined]
-        unions.append(joined)
+        overlapping = [union for union in unions if union & keys]
+        separate = [union for union in unions if not union & keys]
+        unions = [*separate, frozenset(keys).union(*overlapping)]
     return unions
 
 
 def _merge_pieces(pieces: Sequence[_Piece], coverage: Coverage, report: DiagnosisReport) -> RankedFinding:
+    """Return the finding that a group of pieces makes, with the tables that would accept it."""
     distinct_verdicts = {id(piece.verdict): piece.verdict for piece in pieces}
     verdicts = sorted(distinct_verdicts.values(), key=lambda verdict: list(Diagnosis).index(verdict.diagnosis))
     harms = [piece.harm for piece in pieces if piece.harm]
-    # Of harms that rank alike, tell one whose fault hit the work rather than a progress message.
-    harms.sort(key=lambda harm: bool(harm.gap and name_effect(harm.gap.kind, harm.gap.target) in report.bookkeeping))
-    lock = _find_lock(min(harms, key=rank_harm), report) if harms else None
+    # Of harms that rank alike, the first gives the story. So put last those whose fault hit a progress message.
+    harms.sort(key=lambda harm: _hits_bookkeeping(harm, report))
+    main_harm = min(harms, key=rank_harm, default=None)
+    lock = _find_lock(main_harm, report) if main_harm else None
     return RankedFinding(verdicts, harms, coverage.make_offers(harms, verdicts), lock)
 
 
+def _hits_bookkeeping(harm: Harm, report: DiagnosisReport) -> bool:
+    if not harm.gap:
+        return False
+    return name_effect(harm.gap.kind, harm.gap.target) in report.bookkeeping
+
+
 def _find_lock(harm: Harm, report: DiagnosisReport) -> RequestEffect | None:
-    """Return the lock that a harm is blamed on. A plain write to a cache is not among the request's effects."""
-    if harm.mechanism is not Mechanism.DEAD_LOCK_HOLDER or harm.cause is Diagnosis.STALE_LOCK:  # whose facts name it
+    """Return the lock that a dead task still holds, if the harm is blamed on one: its first effect, if in Redis.
+
+    That effect is no plain write to a cache, since those are not among the request's effects.
+    """
+    if harm.mechanism is not Mechanism.DEAD_LOCK_HOLDER:
         return None
-    first = next((effect for effect in report.request_effects if effect.task == harm.task), None)
-    return first if first and first.kind is EffectKind.REDIS else None
+    if harm.cause is Diagnosis.STALE_LOCK:  # its evidence already names the lock
+        return None
+    first_effect = next((effect for effect in report.request_effects if effect.task == harm.task), None)
+    if first_effect and first_effect.kind is EffectKind.REDIS:
+        return first_effect
+    return None
 
 
 def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
-    """Return a sort key. Of equal ratings, the code comes before a setting, and then the worst harm and effect."""
-    rank = rank_rating(finding.rating, is_shown=finding.is_shown)
+    """Return a sort key that puts the worst finding first. Each item breaks the ties of those above it."""
     worst_kind = min((list(HarmKind).index(harm.kind) for harm in finding.worst_harms), default=0)
-    # The later a view dies, the less is missing, and the more stays behind half done.
-    missing = len(finding.effects) if all(harm.trial is Trial.WEB_KILL for harm in finding.harms) else 0
-    cost = rank_effects(finding.effects, finding.rating)
-    return finding.is_outside_request, *rank, bool(finding.risks), worst_kind, cost, missing
+    has_only_web_crashes = all(harm.trial is Trial.WEB_KILL for harm in finding.harms)
+    missing_after_web_crash = len(finding.effects) if has_only_web_crashes else 0
+    return (
+        finding.is_outside_request,  # predictions for other tasks come last
+        *rank_rating(finding.rating, is_shown=finding.is_shown),  # high before low, shown before predicted
+        bool(finding.risks),  # the code before a setting
+        worst_kind,  # a loss before a delay
+        rank_effects(finding.effects, finding.rating),  # a charge before a mail, and a mail before a row
+        missing_after_web_crash,  # the later a view dies, the less is missing, and the more stays half done
+    )
+
+
+def _list_cause_paths(harm: Harm) -> list[list[str]]:
+    """Return the calls that cause a harm: a lock with a race, a partial total, a claim, or a lock that stays."""
+    paths = []
+    if harm.racy_lock:
+        paths.append(harm.racy_lock.split(" → "))
+    paths += [list_lines(effect) for effect in harm.effects if effect.is_partial_total]
+    if harm.cause in (Diagnosis.STUCK_AFTER_ERROR, Diagnosis.RETRY_SKIPS):
+        paths += map(list_lines, _list_claims(harm))
+    if harm.cause is Diagnosis.STALE_LOCK:
+        paths += [_read_path(fact, "where") for fact in harm.finding.evidence]
+    return paths
+
+
+def _list_damage_paths(harm: Harm) -> list[list[str]]:
+    """Return the calls that were repeated or are in doubt, or else the call at which faulty code stopped."""
+    if harm.is_repeat or harm.kind is HarmKind.UNDECIDED:
+        return [list_lines(effect) for effect in harm.effects]
+    is_code_to_blame = harm.is_in_code or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS
+    if harm.gap and is_code_to_blame:
+        return [list_lines(harm.gap)]
+    return []
+
+
+def _list_claims(harm: Harm) -> list[RequestEffect]:
+    """Return the writes that may turn the next run away, such as `state = 'processing'`, the latest first."""
+    candidates = []
+    for effect in harm.left:
+        if harm.gap and effect.site == harm.gap.site:
+            break  # from the failed call on, what is left belongs to other items of a batch
+        candidates.append(effect)
+    if not candidates:  # the failed call came first, so it may be the claim itself
+        candidates = list(harm.left[:1])
+    return [effect for effect in reversed(candidates) if effect.kind.is_store]
+
+
+def _read_path(fact: Fact, name: str) -> list[str]:
+    """Return the `file:line` that a fact holds under a name, as a path of one line."""
+    return [str(fact.values.get(name, _UNKNOWN_LINE))]
