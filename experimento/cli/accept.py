@@ -28,7 +28,7 @@ from experimento.diagnosis.replay import NeedsNewTrials, find_diagnosis
 from experimento.diagnosis.report import assumptions
 from experimento.diagnosis.report.acceptance_text import write_table
 from experimento.diagnosis.report.findings_text import summarize_finding
-from experimento.diagnosis.report.render import format_headline
+from experimento.diagnosis.report.headline import format_headline
 from experimento.diagnosis.report.risk_text import format_note, format_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, print_document, shorten_path

@@ -15,6 +15,7 @@ from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, find_proof, replay_proof
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.stored_proof import read_proof
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path
@@ -59,7 +60,7 @@ def make_diagnosis_folder(out: Path, report: DiagnosisReport) -> Path:
 def save_diagnosis(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:
     history.write_report(folder, report)
     files.replace(folder / history.PAGE, render.render_page(report, earlier))
-    files.replace(folder / history.JUNIT, render.render_junit(report))
+    files.replace(folder / history.JUNIT, render_junit(report))
 
 
 def print_diagnosis(report: DiagnosisReport, earlier: DiagnosisReport | None, folder: Path) -> None:

@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
-from experimento.diagnosis.report.render import explain_risk
+from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.journal.worker_records import read_publishers, read_workers
 from experimento.system.reading import read_system
 from tests.support import accounted, forks

@@ -12,7 +12,7 @@ from celery_accounting.publisher_record import SUFFIX
 from experimento.causes.catalogue import Diagnosis
 from experimento.diagnosis.inspection import inspect_settings, read_current_workers
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, RiskState, judge_risks
-from experimento.diagnosis.report.render import explain_risk
+from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.journal.uncommitted import read_publications, select_running
 from experimento.system.reading import read_system
 from tests.support.flawed import flawed

@@ -19,6 +19,8 @@ from experimento.diagnosis.model import Acceptance, Risk, choose_exit_code
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.headline import format_headline
+from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.risks import list_risks
 from experimento.exits import Exit
 from experimento.journal.workers import TaskSettings
@@ -127,7 +129,7 @@ TWO_TASKS = row(effect(MAIL), effect(MAIL, task="next"), findings=(harm(), harm(
 )
 def test_only_the_named_outcome_stops_failing(rows, tables, code):
     diagnosis = judged(rows, *tables)
-    suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
+    suite = ET.fromstring(render_junit(diagnosis))  # noqa: S314
     assert choose_exit_code(diagnosis) is code
     assert (suite.get("failures") != "0") is (code is Exit.NOT_MET)
     assert (suite.get("failures") == suite.get("skipped") == "0") is (code is Exit.MET)
@@ -145,7 +147,7 @@ def test_a_kill_under_load_is_accepted_too_but_not_a_risk_of_the_settings():
     assert choose_exit_code(judged([], accept(), proofs=(proof,))) is Exit.MET
     risk = Risk(Diagnosis.BROKER_RESTART, Diagnosis.BROKER_RESTART.remedy, Fact("no_persistence"))
     diagnosis = judged([loss(cause=Diagnosis.BROKER_RESTART)], LOST, risks=(risk,))
-    assert render.format_headline(diagnosis) == "1 riesgo, 1 demostrado"
+    assert format_headline(diagnosis) == "1 riesgo, 1 demostrado"
 
 
 def test_an_accepted_row_stays_in_every_report_with_its_reason(tmp_path):
@@ -156,7 +158,7 @@ def test_an_accepted_row_stays_in_every_report_with_its_reason(tmp_path):
     assert "app: Ningún riesgo, salvo 1 resultado aceptado" in text
     assert all(part in text for part in ("efecto doble: 1", "se acepta: better <twice> than never", "│ Aceptado"))
     assert "se acepta: better &lt;twice&gt;" in render.render_page(after, before)
-    assert "se acepta: better &lt;twice&gt;" in render.render_junit(after)
+    assert "se acepta: better &lt;twice&gt;" in render_junit(after)
     assert "[[accept]]" not in text
 
 

@@ -17,6 +17,7 @@ from experimento.diagnosis.model import RiskState, choose_exit_code, judge_risks
 from experimento.diagnosis.ranking import list_places, rank_findings
 from experimento.diagnosis.report import render
 from experimento.diagnosis.report.error_text import tabulate_changed_errors
+from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.report.risk_text import NOTES
 from experimento.diagnosis.unmatched import check_effect_names
 from experimento.exits import Exit
@@ -162,7 +163,7 @@ def test_notes_fail_nothing_and_name_each_line_once():
         for fault in list(Fault)[:3]
     ]
     diagnosis = judge_errors(rows, hanging_calls=(BODY[0],))
-    suite = ET.fromstring(render.render_junit(diagnosis))  # noqa: S314
+    suite = ET.fromstring(render_junit(diagnosis))  # noqa: S314
     assert choose_exit_code(diagnosis) is Exit.MET
     assert suite.get("failures") == suite.get("skipped") == "0"
     assert "se rinde tras 4 intentos" in "".join(suite.itertext())
@@ -185,7 +186,7 @@ def test_errors_alone_leave_the_risks_of_the_settings_predicted():
 
 def assert_names_no_crash(diagnosis):
     page = render.render_page(diagnosis, None)
-    for text in (flatten(diagnosis), text_of(diagnosis), page, render.render_junit(diagnosis)):
+    for text in (flatten(diagnosis), text_of(diagnosis), page, render_junit(diagnosis)):
         assert "caída" not in text.lower()
         assert "matado" not in text
 

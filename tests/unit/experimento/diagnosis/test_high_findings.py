@@ -19,6 +19,7 @@ from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.risk_rating import rate_after_proof, rate_risk
 from experimento.diagnosis.risks import list_risks
 from experimento.diagnosis.source import SourceExcerpt
@@ -715,7 +716,7 @@ def test_the_findings_the_exit_code_and_junit_agree(tmp_path, name):
     is_red = any({harm.kind for harm in finding.worst_harms} != {HarmKind.UNDECIDED} for finding in high)
     assert (choose_exit_code(report) is Exit.NOT_MET) is is_red
     assert (choose_exit_code(report) is Exit.MET) is (not high)
-    assert (ET.fromstring(render.render_junit(report)).get("failures") != "0") is is_red  # noqa: S314
+    assert (ET.fromstring(render_junit(report)).get("failures") != "0") is is_red  # noqa: S314
     assert render_in_english(report).count("Remedy:") == len(high)
 
 

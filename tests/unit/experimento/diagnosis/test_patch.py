@@ -10,6 +10,7 @@ from experimento.causes.model import Deployment, Expected
 from experimento.diagnosis import history
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.diagnosis.risks import list_risks
 from experimento.journal.timings import Timing, measure_timings
 from experimento.journal.workers import Beat, Configuration, Publisher, TaskSettings, select_current_publishers
@@ -213,7 +214,7 @@ def published(*publishers, **settings):
 def test_a_publisher_keeps_a_risk_that_the_workers_do_not_have(settings, wanted, text):
     deployment = published(replace(WEB, **settings), replace(WEB, process="8.8", **settings))
     assert (risks(deployment), lines(deployment)) == (wanted, text)
-    named = [render.explain_risk(risk) for risk in list_risks(deployment) if not risk.is_tradeoff]
+    named = [explain_risk(risk) for risk in list_risks(deployment) if not risk.is_tradeoff]
     assert all("`gunicorn` (web, PID 7, +1)" in sentence for sentence in named)
 
 

@@ -13,6 +13,7 @@ from experimento.diagnosis import history
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import list_places, rank_findings
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.diagnosis.unmatched import check_effect_names, check_task_names
 from experimento.exits import Exit
@@ -169,7 +170,7 @@ def test_a_leftover_is_named_last_and_fails_nothing():
     assert choose_exit_code(judged([stray])) is Exit.MET
     formerly_accepted = judged([stray], accept(SQL, task="web", outcome="lost"))
     assert choose_exit_code(formerly_accepted) is Exit.MET
-    assert "<failure" not in render.render_junit(formerly_accepted)
+    assert "<failure" not in render_junit(formerly_accepted)
     findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
     assert findings.index("1. Demostrado") < findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1")
 

@@ -19,6 +19,7 @@ from experimento.diagnosis.model import DiagnosisReport, Risk, RiskState, choose
 from experimento.diagnosis.patch import Patch, Snippet
 from experimento.diagnosis.report import render
 from experimento.diagnosis.report import render as wording
+from experimento.diagnosis.report.risk_text import format_proof
 from experimento.exits import Exit
 from experimento.output.terminal import WIDE, make_literal_console
 from experimento.proof.model.severity import Damage, Occasion, Rating
@@ -304,4 +305,4 @@ def test_a_proof_of_a_stopped_application_is_never_the_earlier_report(tmp_path, 
 
 
 def test_a_load_that_was_mostly_refused_says_so():
-    assert "rechazadas: 72" in render.format_proof(replace(kill(accepted=3), refused=72))
+    assert "rechazadas: 72" in format_proof(replace(kill(accepted=3), refused=72))

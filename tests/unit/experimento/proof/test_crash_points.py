@@ -14,6 +14,9 @@ from experimento.causes.trials import Trial
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_exit_code
 from experimento.diagnosis.report import crash_table, render
+from experimento.diagnosis.report.headline import format_headline
+from experimento.diagnosis.report.junit_cases import render_junit
+from experimento.diagnosis.report.request_drawing import draw_request
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
@@ -100,7 +103,7 @@ def test_the_exit_code_and_junit_follow_the_rows(tmp_path, report, code, element
     history.write_report(tmp_path, report)
     assert history.read_report(tmp_path) == report
     assert choose_exit_code(report) is code
-    assert [tag for tag in ("<failure", "<skipped") if tag in render.render_junit(report)] == [element] * bool(element)
+    assert [tag for tag in ("<failure", "<skipped") if tag in render_junit(report)] == [element] * bool(element)
     assert '<th scope="row">&lt;b&gt;</th>' in render.render_page(report, None)
 
 
@@ -120,12 +123,12 @@ def test_the_headline_names_altered_content_and_no_remark_asks_for_a_witness():
     effects = (ALTERED, replace(ALTERED, kind=EffectKind.MAIL))
     report = make_report(CrashOutcome.RAN_TWICE, Diagnosis.OTHER_CONTENT, "incomplete", effects=effects)
     assert choose_exit_code(report) is Exit.INCONCLUSIVE
-    assert render.format_headline(report).endswith("otro contenido: escritura en orders (code), tasks.py:7 y 1 más")
+    assert format_headline(report).endswith("otro contenido: escritura en orders (code), tasks.py:7 y 1 más")
     assert crash_table.list_remarks(report.crashes, "prefork") == []
 
 
 def test_a_body_that_ran_twice_is_never_called_harmless():
-    assert "repiten una tarea" in render.format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
+    assert "repiten una tarea" in format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
 
 
 def test_a_pipe_gets_the_table_of_crashes_that_the_last_release_documented():
@@ -174,7 +177,7 @@ def test_the_drawing_has_each_crash_between_its_effects_and_folds_the_harmless_o
         replace(lost, point=replace(lost.point, step=CrashStep.EFFECT, effect=gap)),
         by_step[CrashStep.FINISHED],
     ]
-    _legend, columns = crash_table.draw_request(rows, [WRITE, MAIL])
+    _legend, columns = draw_request(rows, [WRITE, MAIL])
     assert [(item.tone, to_plain(item.text)) for item in columns.sections[0].blocks[0].items] == [
         (Tone.GOOD, "sin daño"),
         (None, "escritura en orders, tasks.py:7"),
