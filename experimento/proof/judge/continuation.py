@@ -1,39 +1,37 @@
-"""Judge the work's continuation after a fault, and the claims that turn it away."""
+"""Say how the work's continuation fared after a fault, and whether a claim turned it away.
+
+`error_policy` and `doubts` ask `Continuation`. A running proof asks the functions below it whether to send another
+tick, and how long to wait for a claim to lapse.
+
+A *claim* is a write that the usual work later releases, such as `state = 'processing'` or a lock in Redis. It may have
+a *lease*, such as `locked_until = now + 60 s`, or a *stamp*, such as `started_at = now`. A retry is *hurried* if the
+proof skipped its countdown.
+"""
 
 import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
+from itertools import takewhile
 from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.faults import FaultEventKind
-from experimento.causes.catalogue import Diagnosis
-from experimento.causes.effects import STALE_LOCK
-from experimento.causes.model import Fact
 from experimento.proof.compare.claims import (
     Claims,
     Write,
     is_stored,
     list_column_writes,
-    list_places,
     list_writes,
-    name_key,
 )
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.model import Analysis, Verdict
-from experimento.proof.judge.occasion import ORDINARY_DELAY, find_task_occasion
-from experimento.proof.model.evidence import Evidence, Observation
-from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.mechanism import Mechanism
+from experimento.proof.judge.model import Analysis
+from experimento.proof.judge.occasion import ORDINARY_DELAY
+from experimento.proof.model.evidence import Observation
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import CrashPoint, EffectDifference
 from experimento.proof.model.recording import list_effects
-from experimento.proof.model.row import StaleLock
-from experimento.proof.model.severity import Occasion
-
-_TOLERATED_INTERVALS = 3  # a lock has to outlast a slow run, so it may cost a few ticks
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,32 +49,49 @@ class Continuation:
         if evidence.count_in_log(FaultEventKind.HURRIED):
             return True
         if self.analysis.failed_effect.is_first_of_batch:
-            next_ticks = evidence.observation.next_ticks if evidence.observation and evidence.was_retried_by_tick else 0
-            return self.analysis.extra_runs[self.analysis.point.task] > next_ticks
-        return self.analysis.handling.has_started_over or evidence.count_in_log(FaultEventKind.PASSED) > 0
+            # The second item reaches the failed line too, so only another run of the task shows a retry.
+            retries = self.analysis.extra_runs[self.analysis.point.task]
+            if evidence.observation and evidence.was_retried_by_tick:
+                retries -= evidence.observation.next_ticks
+            return retries > 0
+        retry_reached_failed_call = evidence.count_in_log(FaultEventKind.PASSED) > 0
+        return retry_reached_failed_call or self.analysis.handling.has_started_over
 
     @property
     def may_be_turned_away(self) -> bool:
-        """Whether the task gave up, and left what may turn its next run away. Only such a run can tell.
+        """Whether the task gave up, and left data that may turn its next run away. Only such a run can tell.
 
-        A task sets `processing`, and then fails. If its next run sees that and returns, the order is stuck. The state
-        `failed` does so on purpose.
+        A task sets `processing`, and then fails. If its next run sees that and returns, the order is stuck.
         """
+        if not self._has_task_given_up:
+            return False
         handling = self.analysis.handling
-        failure = self.analysis.evidence.failure
-        if self.analysis.point.trial.hits_web or self.analysis.evidence.is_endless:
+        is_recorded_without_claim = handling.records and not handling.has_claim
+        if handling.is_marked_failed or is_recorded_without_claim:
+            return bool(handling.locks)  # `failed` stops the next run on purpose, but a forgotten lock does not
+        return any(is_stored(effect) for _owner, effect in handling.left)
+
+    @property
+    def _has_task_given_up(self) -> bool:
+        """Whether a task raised or recorded a failure, and ended with some of its work undone."""
+        analysis = self.analysis
+        if analysis.point.trial.hits_web:
             return False
-        if not self.analysis.own_missing or not (failure or handling.records) or self.analysis.lacks_only_lease_release:
+        if analysis.evidence.is_endless:
             return False
-        if (handling.has_claim or not handling.records) and not handling.is_marked_failed:
-            return any(is_stored(effect) for _owner, effect in handling.left)
-        return bool(handling.locks)
+        has_failed = analysis.evidence.failure or analysis.handling.records
+        if not has_failed:
+            return False
+        return bool(analysis.own_missing) and not analysis.lacks_only_lease_release
 
     @property
     def was_turned_away(self) -> bool:
         """Whether the task ran again, as its next tick or as a rerun, and its own claim kept it from the work."""
-        rerun = self.analysis if self.analysis.evidence.was_retried_by_tick else self.analysis.rerun
-        return bool(rerun and rerun.own_missing) and self.may_be_turned_away
+        # A trial includes its next tick, but a rerun has its own analysis.
+        after_next_run = self.analysis if self.analysis.evidence.was_retried_by_tick else self.analysis.rerun
+        if after_next_run is None:
+            return False
+        return bool(after_next_run.own_missing) and self.may_be_turned_away
 
     @property
     def is_final(self) -> bool:
@@ -93,41 +108,66 @@ class Continuation:
 
     @property
     def has_outrun_lease(self) -> bool:
-        """Whether it came before a lease had lapsed.
+        """Whether the continuation met a lease that would have lapsed during the real wait.
 
         A run sets `locked_until = now + 60 s`. Its retry is due in 180 s, runs at once, and finds the row taken.
         """
         if self.analysis.may_claim_lapse:
             return True
         evidence = self.analysis.evidence
-        wait = evidence.crash.held + evidence.skipped_wait
         claims = Claims(self.analysis.own_effects)
-        # A retry sends the write that takes a lease again, even if the row is taken.
-        failed = self.analysis.point.effect
-        has_failed_at_lease = any(failed and lease.effect.site == failed.site for lease in claims.leases)
-        has_passed = evidence.count_in_log(FaultEventKind.PASSED) and not has_failed_at_lease
-        has_got_past = has_passed or (evidence.fault_log and not evidence.is_single_error)
+        leases = _list_lease_seconds(claims.standing)
         if evidence.next_tick:  # some later tick comes after any lease
-            wait = math.inf
-        elif not wait or has_got_past:
+            return bool(leases)
+        skipped_seconds = evidence.crash.held + evidence.skipped_wait
+        if not skipped_seconds:
             return False
-        return any(write.lease is not None and write.lease <= wait for write in claims.standing)
+        if self._did_retry_get_past_lease(claims):
+            return False
+        return any(lease <= skipped_seconds for lease in leases)
+
+    def _did_retry_get_past_lease(self, claims: Claims) -> bool:
+        """Return whether a retry reached the failed call again, which shows that no lease blocked it."""
+        if self._has_failed_again:
+            return True
+        failed = self.analysis.point.effect
+        lease_sites = {lease.effect.site for lease in claims.leases}
+        if failed and failed.site in lease_sites:
+            return False  # even a blocked retry reaches the write that tries to take the lease
+        return self.analysis.evidence.count_in_log(FaultEventKind.PASSED) > 0
+
+    @property
+    def _has_failed_again(self) -> bool:
+        """Whether this is the trial of an error, and that did not stay a single one."""
+        evidence = self.analysis.evidence
+        return bool(evidence.fault_log) and not evidence.is_single_error
 
     @property
     def has_outrun_expiry(self) -> bool:
-        """Whether a hurried retry may have met a key that would have expired. Agent 1.9 removes those."""
-        expiries = [effect.expiry for _owner, effect in self.analysis.handling.left if effect.expiry and not effect.key]
-        is_outrun = any(expiry <= self.analysis.evidence.skipped_wait for expiry in expiries)
-        has_failed_again = self.analysis.evidence.failed_attempts > 1  # so the key did not keep the retry from its work
-        has_expiring_lock = any(effect.expiry for _owner, effect in self.analysis.handling.locks)
-        return is_outrun and not has_failed_again and bool(self.analysis.missing or has_expiring_lock)
+        """Whether a hurried retry may have been stopped by a key that would have expired during the real wait.
+
+        A task locks with `ex=60`, and fails. Its retry is due in 180 s, runs at once, and finds the lock.
+        """
+        evidence = self.analysis.evidence
+        handling = self.analysis.handling
+        if evidence.failed_attempts > 1:  # the retry reached the failed call, so no key stopped it
+            return False
+        # Since version 1.9 the agent notes `effect.key` and removes such a key itself. This rule is for older agents.
+        expiries = [effect.expiry for _owner, effect in handling.left if effect.expiry and not effect.key]
+        if all(expiry > evidence.skipped_wait for expiry in expiries):
+            return False
+        holds_expiring_lock = any(effect.expiry for _owner, effect in handling.locks)
+        return holds_expiring_lock or bool(self.analysis.missing)
 
     @property
     def has_met_kept_key(self) -> bool:
-        """Whether a key that should have expired may explain missing work. An error on every attempt does that."""
+        """Whether missing work may be due to a key that should have expired, and that the agent could not remove."""
         evidence = self.analysis.evidence
-        has_failed_again = bool(evidence.fault_log) and not evidence.is_single_error
-        return bool(evidence.kept_keys) and (evidence.next_tick is not None or not has_failed_again)
+        if not evidence.kept_keys:
+            return False
+        if evidence.next_tick:
+            return True
+        return not self._has_failed_again  # if the retries failed too, those errors explain the missing work
 
     @property
     def is_rescheduled(self) -> bool:
@@ -156,47 +196,70 @@ class Remainder(NamedTuple):
         """
         if self.locks:
             return self.longest_expiry > 0
-        return self.has_work and any(not 0 < lock.expiry <= interval for lock in earlier.locks)
+        had_locks_expired = all(0 < lock.expiry <= interval for lock in earlier.locks)  # 0 means "never"
+        return self.has_work and not had_locks_expired
 
 
 def find_remainder(observation: Observation, missing: Sequence[EffectDifference], usual: UsualRequest) -> Remainder:
-    """Return what a request's ticks have left so far. The lock of one finished row keeps no work waiting."""
+    """Return the locks that a request's ticks still hold, and whether work is missing."""
     usual_claims = Claims(usual.last.observation.list_tick_effects())
     locks = Claims(observation.list_tick_effects()).list_held_locks(usual_claims)
-    if all(effect.kind is EffectKind.REDIS for effect in missing):
-        shared = {lock.item for lock in usual_claims.lock_operations}
-        locks = [lock for lock in locks if lock.item in shared]
+    is_done_outside_redis = all(effect.kind is EffectKind.REDIS for effect in missing)
+    if is_done_outside_redis:
+        # The lock of one finished order keeps no work waiting. A key that the baseline's tick also used does.
+        shared_keys = {lock.item for lock in usual_claims.lock_operations}
+        locks = [lock for lock in locks if lock.item in shared_keys]
     return Remainder(locks, has_work=bool(missing))
 
 
 def may_claim_lapse(analysis: Analysis, usual: UsualRequest) -> bool:
-    """Return whether the next tick met a claim that the real one, an interval later, may find too old.
-
-    A tick stores `running` and the time, and the next one compares that time in Python, where the agent cannot see it.
-    Many rows have an `updated_at` that every write renews. That counts only if the claim is on the whole task.
-    """
+    """Return whether the proof's next tick met a claim that the real one, an interval later, may find too old."""
     tick = analysis.evidence.next_tick
     observation = analysis.evidence.observation
-    if not (tick and observation):
+    if tick is None or observation is None:
         return False
-    leases = [write.lease for write in Claims(analysis.own_effects).standing if write.lease is not None]
+    leases = _list_lease_seconds(Claims(analysis.own_effects).standing)
     if leases:
         return max(leases) <= tick.interval
-    # A tick that adds its own `running` to a log of runs was not turned away.
-    sites = Counter(effect.site for effect in observation.list_tick_effects())
-    retaken_sites = set(sites - Counter(effect.site for effect in analysis.usual_effects))
-    idle_sites = {owned.effect.site for owned in usual.idle_tick.recording.effects} if usual.idle_tick else set()
+    return _may_stamp_end_claim(analysis, observation, usual)
+
+
+def _may_stamp_end_claim(analysis: Analysis, observation: Observation, usual: UsualRequest) -> bool:
+    """Return whether a claim that still stands has a timestamp by which a later tick may find it too old.
+
+    A tick stores `running` and the time, and the next one compares that time in Python, where the agent cannot see it.
+    """
+    # A write that even a tick without work makes may claim the whole task. But if the next tick made it too, as by
+    # adding its own `running` to a log of runs, it turned nobody away.
+    site_counts = Counter(effect.site for effect in observation.list_tick_effects())
+    usual_site_counts = Counter(effect.site for effect in analysis.usual_effects)
+    whole_task_sites = _list_idle_sites(usual) - set(site_counts - usual_site_counts)
+
     usual_claims = Claims(analysis.usual_effects)
     shared_places = {write.place for write in usual_claims.writes}
-    stamp_sites = {(write.name, write.effect.site) for write in usual_claims.writes if write.is_stamp}
-    stamp_counts = Counter(name for name, _site in stamp_sites)
+    usual_stamps = [write for write in usual_claims.writes if write.is_stamp]
     for stamp in analysis.claims.list_claim_stamps(usual_claims):
-        is_routine = stamp.effect.site in idle_sites - retaken_sites
-        is_on_task = is_routine or stamp.place in shared_places or analysis.evidence.later_failure
-        is_own_column = stamp.is_update and stamp_counts[stamp.name] == 1
-        if is_on_task or is_own_column:
+        # If the claim stops the whole task, any timestamp counts.
+        is_on_whole_task = stamp.effect.site in whole_task_sites or stamp.place in shared_places
+        if is_on_whole_task or analysis.evidence.later_failure:
+            return True
+        # On one order, `started_at` counts, since only one line sets it. Every write renews `updated_at`.
+        writing_sites = {write.effect.site for write in usual_stamps if write.name == stamp.name}
+        if stamp.is_update and len(writing_sites) == 1:
             return True
     return False
+
+
+def _list_idle_sites(usual: UsualRequest) -> set[str]:
+    """Return the sites of the effects that a tick has even if it finds no work."""
+    if usual.idle_tick is None:
+        return set()
+    return {effect.site for _owner, effect in usual.idle_tick.recording.effects}
+
+
+def _list_lease_seconds(writes: Iterable[Write]) -> list[int]:
+    """Return the length of each lease that some writes set. An unknown length is 0."""
+    return [write.lease for write in writes if write.lease is not None]
 
 
 def choose_claim_wait(analysis: Analysis) -> float:
@@ -209,19 +272,21 @@ def choose_claim_wait(analysis: Analysis) -> float:
 
 def _limit_claim_wait(claim: Iterable[Write], interval: float) -> float:
     """Return the seconds of a claim's lease if they are known, and otherwise one interval; 0 if that is too long."""
-    leases = [write.lease for write in claim if write.lease is not None]
-    seconds = max(leases) if leases and all(leases) else interval
+    leases = _list_lease_seconds(claim)
+    is_length_known = bool(leases) and 0 not in leases
+    seconds = max(leases) if is_length_known else interval
     return seconds if seconds <= min(interval, ORDINARY_DELAY) else 0.0
 
 
 class DatedClaim(NamedTuple):
     """A claim on a whole periodic task, such as `SET state = 'running', since = now`. Only real time ends it."""
 
-    write: Write  # its time
+    write: Write  # its lease or its stamp
     seconds: float  # how long the proof waits after a fault that leaves it
     held_sites: frozenset[str]  # the effects after it, up to its release
 
     def may_be_left_by(self, point: CrashPoint) -> bool:
+        """Return whether a crash or an error comes while the claim is held, or loses the answer to the claim itself."""
         if point.rival or not point.effect:
             return False
         is_taken_unnoticed = point.effect.site == self.write.effect.site and point.lets_effect_happen
@@ -229,115 +294,54 @@ class DatedClaim(NamedTuple):
 
 
 def find_dated_claim(usual: UsualRequest, interval: float) -> DatedClaim | None:
-    """Return the claim for which the proof would wait, if the baselines show one on a row that all ticks share."""
+    """Return the first claim of a usual tick that covers the whole task, has a time, and is worth waiting for."""
     effects = usual.last.observation.list_tick_effects()
-    claims = Claims(effects)
-    shared_rows = {write.place.record for write in Claims(usual.baselines[0].observation.list_tick_effects()).writes}
-    idle_sites = {owned.effect.site for owned in usual.idle_tick.recording.effects} if usual.idle_tick else set()
+    tick_claims = Claims(effects)
+    first_tick_writes = Claims(usual.baselines[0].observation.list_tick_effects()).writes
+    shared_rows = {write.place.record for write in first_tick_writes}
+    idle_sites = _list_idle_sites(usual)
     for position, effect in enumerate(effects):
         taken = Claims([effect])
-        times = taken.leases or taken.list_claim_stamps(claims)
-        times = [write for write in times if write.place.record in shared_rows or effect.site in idle_sites]
-        places = {write.place for write in taken.writes}
-        releases = [
-            later for later in effects[position + 1 :] if places & {write.place for write in list_writes(later)}
-        ]
-        if times and releases and (seconds := _limit_claim_wait(times, interval)):
-            held = effects[position + 1 : effects.index(releases[-1], position + 1) + 1]
-            return DatedClaim(times[0], seconds, frozenset(later.site for later in held))
+        times = taken.leases or taken.list_claim_stamps(tick_claims)
+        # A claim covers the whole task if a tick without work takes it too, or if all ticks use the same row.
+        if effect.site not in idle_sites:
+            times = [write for write in times if write.place.record in shared_rows]
+        if not times:
+            continue
+        held_sites = _list_sites_until_release(effect, later_effects=effects[position + 1 :])
+        seconds = _limit_claim_wait(times, interval)
+        if held_sites and seconds:
+            return DatedClaim(times[0], seconds, held_sites)
     return None
 
 
+def _list_sites_until_release(claim: Effect, later_effects: Sequence[Effect]) -> frozenset[str]:
+    """Return the sites after a claim, up to and including its last release; none if nothing releases it."""
+    claimed = {write.place for write in list_writes(claim)}
+    releases = [effect for effect in later_effects if any(write.place in claimed for write in list_writes(effect))]
+    if not releases:
+        return frozenset()
+    last_release = releases[-1]
+    under_claim = takewhile(lambda effect: effect != last_release, later_effects)
+    return frozenset(effect.site for effect in (*under_claim, last_release))
+
+
 def measure_claims(operations: Iterable[Operation], usual: UsualRequest) -> float:
-    """Return the seconds within which the claims that a request holds may lapse; 0 if one lasts too long to wait."""
-    claims = _collect_claims(operations)
-    usual_claims = _collect_claims(usual.last.observation.operations)
+    """Return the seconds to wait for a request's claims to lapse; 0 if none may lapse, or one lasts too long."""
+    claims = collect_claims(operations)
+    usual_claims = collect_claims(usual.last.observation.operations)
     lifetimes = [lock.expiry or math.inf for lock in claims.list_held_locks(usual_claims)]
-    lifetimes += [write.lease or ORDINARY_DELAY for write in claims.standing if write.lease is not None]
-    # A claim may have a `started_at`. An `updated_at` is in most rows, and seldom ends a claim.
+    lifetimes += [seconds or ORDINARY_DELAY for seconds in _list_lease_seconds(claims.standing)]
+    if lifetimes:
+        longest = max(lifetimes)
+        return longest if longest <= ORDINARY_DELAY else 0.0
+
+    # A claim may lapse some time after its `started_at`. An `updated_at` is in most rows, and seldom ends a claim.
     stamps = [stamp for stamp in claims.list_claim_stamps(usual_claims) if stamp.is_update]
-    if not lifetimes and not all(Guess.LAST_WRITE.fits(stamp.column) for stamp in stamps):
-        return ORDINARY_DELAY
-    longest = max(lifetimes, default=0.0)
-    return longest if longest <= ORDINARY_DELAY else 0.0
+    has_start_time = any(not Guess.LAST_WRITE.fits(stamp.column) for stamp in stamps)
+    return ORDINARY_DELAY if has_start_time else 0.0
 
 
-def _collect_claims(operations: Iterable[Operation]) -> Claims:
+def collect_claims(operations: Iterable[Operation]) -> Claims:
+    """Return the claims of those operations that have ended."""
     return Claims(list_effects(operation for operation in operations if operation.has_ended))
-
-
-def add_stale_locks(verdict: Verdict, evidence: Evidence) -> Verdict:
-    """Add a harm for the locks that stop the task for too long."""
-    tick = evidence.next_tick
-    if tick is None:
-        return verdict
-    tolerated = max(evidence.tolerated_hold, _TOLERATED_INTERVALS * tick.interval)
-    facts = [_describe_lock(lock) for lock in tick.locks if not 0 < lock.expiry <= tolerated]
-    if not facts:
-        return verdict
-    # No setting helps while the lock of a dead run stays for ever, so that lock accounts for the missing work.
-    is_sole_cause = evidence.point.trial.is_crash and not all(lock.expiry for lock in tick.locks)
-    losses = [harm for harm in verdict.harms if is_sole_cause and harm.is_loss]
-    missing = [effect for loss in losses for effect in loss.effects]
-    harm = Harm.blame(HarmKind.DELAYED, evidence.point, STALE_LOCK.blame(*facts), missing)
-    return replace(
-        verdict,
-        kind=min(verdict.kind, harm.kind, key=list(HarmKind).index),
-        harms=[*(other for other in verdict.harms if other not in losses), harm],
-        worst_case=verdict.worst_case and add_stale_locks(verdict.worst_case, evidence),
-    )
-
-
-def blame_held_locks(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
-    """Judge the locks that a crashed task still holds in the end. After a tick, `add_stale_locks` does that.
-
-    If Celery dropped the task, nobody can ever take a lock that has no expiry. If the task ran again and failed,
-    it gave up waiting for the lock of its first run.
-    """
-    point = analysis.point
-    if not (usual and point.effect and point.trial.is_crash) or analysis.evidence.next_tick:
-        return verdict
-    locks = list_held_locks(analysis)
-    if not locks:
-        return verdict
-    harms = [
-        harm.with_mechanism(Mechanism.DEAD_LOCK_HOLDER) if _is_failed_rerun(harm) else harm for harm in verdict.harms
-    ]
-    endless = [lock for lock in locks if not lock.expiry]
-    if endless and point.effect.follows_lock and any(harm.is_dropped for harm in harms):
-        facts = [Fact.of("lock_left", key=name_key(lock), where=lock.where or "?") for lock in endless]
-        case = STALE_LOCK.blame(*facts)
-        harms.append(Harm.blame(HarmKind.DELAYED, point, case, analysis.missing, Mechanism.DEAD_LOCK_HOLDER))
-    return replace(verdict, harms=harms)
-
-
-def list_held_locks(analysis: Analysis) -> list[Effect]:
-    """Return the victim's keys that it usually deletes, and that no task has deleted, not even a sweeper."""
-    observation = analysis.evidence.observation
-    if not (observation and analysis.baselines):
-        return []
-    locks = _collect_claims(observation.operations).list_held_locks(Claims(analysis.usual_own_effects))
-    return [lock for lock in locks if lock in analysis.own_effects]
-
-
-def _is_failed_rerun(harm: Harm) -> bool:
-    return harm.kind is HarmKind.FAILED and harm.cause is Diagnosis.NOT_IDEMPOTENT
-
-
-def blame_long_claim(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
-    """One transaction around a long job would hide its `processing`, and hold its row locks all the while."""
-    split = [harm for harm in verdict.harms if harm.mechanism is Mechanism.SPLIT_WRITES]
-    if not (split and usual and find_task_occasion(analysis.point.task, usual) is Occasion.LONG_CRASH):
-        return verdict
-    absent = [effect for missing in analysis.own_missing for effect in analysis.list_usual_effects_of(missing)]
-    done = [effect for effect in analysis.usual_own_effects if effect not in absent]
-    if list_places(*done).isdisjoint(list_places(*absent)):
-        return verdict
-    harms = [harm.with_mechanism(Mechanism.LONG_CLAIM) if harm in split else harm for harm in verdict.harms]
-    return replace(verdict, harms=harms)
-
-
-def _describe_lock(lock: StaleLock) -> Fact:
-    if lock.expiry:
-        return Fact.of("lock_expires", key=lock.name, where=lock.where or "?", seconds=lock.expiry)
-    return Fact.of("lock_stays", key=lock.name, where=lock.where or "?")

@@ -1,4 +1,8 @@
-"""Say how ordinary a fault is. Only the requests without a fault decide that, so it is known before the trial."""
+"""Find a fault's *occasion*: what it takes for that fault to happen in production, such as a deploy or an outage.
+
+This is the column "what it takes" of `docs/harm.md`, which `rating` combines with the damage. It depends only on the
+requests without a fault. So `--severity high` knows it before a trial, and skips the trials that cannot be high.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
@@ -42,6 +46,23 @@ class Payment(NamedTuple):
     record: OwnedEffect | None
 
 
+def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:  # noqa: PLR0911 - one per rule
+    """Return what it takes for a fault to happen. `usual` is None if the workers record no effects."""
+    if not point.trial.is_fault:
+        return Occasion.NO_FAULT
+    if point.trial is Trial.DEPLOY:
+        return Occasion.DEPLOY
+    if usual is None:
+        return Occasion.UNKNOWN
+    if point.rival is Rival.TICK:  # the rival is what starts the second run of an overlap
+        return _find_tick_occasion(point, usual)
+    if point.rival:
+        return _OVERLAP_OCCASIONS[point.rival]
+    if point.fault and point.effect:
+        return _find_error_occasion(point, point.effect, usual)
+    return _find_kill_occasion(point, usual)
+
+
 def can_be_high(point: CrashPoint, usual: UsualRequest | None) -> bool:
     """Return whether a fault can give a finding of high severity."""
     is_common = find_occasion(point, usual).severity is Severity.HIGH
@@ -53,59 +74,81 @@ def is_under_claim(point: CrashPoint, usual: UsualRequest | None) -> bool:
 
     That error stands for any exception in the work. It counts as common if it leaves the work stuck.
     """
-    if not (usual and point.effect and point.fault is Fault.REFUSED) or point.trial.hits_web:
+    if usual is None or point.effect is None:
         return False
-    effects = [effect for owner, effect in usual.reference.recordings[-1].effects if owner == point.task]
-    effects = [effect for effect in effects if not usual.is_bookkeeping(effect.kind, effect.target)]
-    positions = [position for position, effect in enumerate(effects) if effect.site == point.effect.site]
-    if not positions:
+    if point.fault is not Fault.REFUSED or point.trial.hits_web:
         return False
-    first = positions[0]
-    claimed = list_places(*effects[:first]) & list_places(*effects[first + 1 :])
-    return bool(claimed - list_places(effects[first]))
-
-
-def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:
-    """Return what it takes for a fault to happen. `usual` is None if the workers record no effects."""
-    if not point.trial.is_fault:
-        return Occasion.NO_FAULT
-    if point.trial is Trial.DEPLOY:
-        return Occasion.DEPLOY
-    if usual is None:
-        return Occasion.UNKNOWN
-    if point.rival:
-        return _find_tick_occasion(point, usual) if point.rival is Rival.TICK else _OVERLAP_OCCASIONS[point.rival]
-    if point.fault and point.effect:
-        return _find_error_occasion(point, point.effect, usual)
-    return _find_kill_occasion(point, usual)
+    effects = [effect for owner, effect in _get_usual_effects(usual) if owner == point.task]
+    work = [effect for effect in effects if not usual.is_bookkeeping(effect.kind, effect.target)]
+    for position, effect in enumerate(work):
+        if effect.site == point.effect.site:
+            written_before = list_places(*work[:position])
+            written_after = list_places(*work[position + 1 :])
+            claimed = written_before & written_after
+            return bool(claimed - list_places(effect))  # a refused write to the claim itself does not count
+    return False
 
 
 def _find_tick_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
-    declared = usual.declared.is_long_by_task
-    measured_work = min(
-        sum(_measure_run(run) for run in _list_runs(baseline) if run.name not in declared)
+    """Return SHORT_INTERVAL if a tick may plausibly last until the next one in production, or else LONG_INTERVAL."""
+    is_long_by_task = usual.declared.is_long_by_task  # from `long_tasks` and `brief_tasks`
+    seconds_of_unlisted_tasks = min(
+        sum(_measure_run(run) for run in _list_runs(baseline) if run.name not in is_long_by_task)
         for baseline in usual.baselines
     )
-    delay = _LONG_TICK if any(map(declared.get, usual.runs)) else ORDINARY_DELAY
-    is_short = point.interval <= max(delay, _GROWTH * measured_work)
-    return Occasion.SHORT_INTERVAL if is_short else Occasion.LONG_INTERVAL
+    has_long_task = any(is_long_by_task.get(task) for task in usual.runs)
+    plausible_delay = _LONG_TICK if has_long_task else ORDINARY_DELAY
+    longest_tick = max(plausible_delay, _GROWTH * seconds_of_unlisted_tasks)
+    return Occasion.SHORT_INTERVAL if point.interval <= longest_tick else Occasion.LONG_INTERVAL
 
 
 def _find_kill_occasion(point: CrashPoint, usual: UsualRequest) -> Occasion:
+    """Return what it takes for a crash to hit a point. It is common where work waits. UNKNOWN counts as common."""
     if point.trial is Trial.BROKER_KILL:
         return find_broker_occasion(usual)
     if point.trial.hits_web:  # work after the response has no worker, so any restart of the server loses it
-        is_late = all(point.effect and point.effect.site in baseline.late_sites for baseline in usual.baselines)
-        return Occasion.UNKNOWN if is_late else Occasion.BRIEF_CRASH
+        return Occasion.UNKNOWN if _follows_response(point.effect, usual) else Occasion.BRIEF_CRASH
     if point.step is CrashStep.RESERVED and _has_expiry(point.task, usual):
         return Occasion.UNKNOWN
-    if point.task in usual.declared.is_long_by_task:
-        is_long = is_long_task(point.task, usual) and point.step in _IN_BODY
-    else:
-        is_long = all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
-    if is_long:
+    if _is_in_slow_work(point, usual):
         return Occasion.LONG_CRASH
-    return Occasion.BATCH_CRASH if _is_between_turns(point.effect) else Occasion.BRIEF_CRASH
+    if _is_between_turns(point.effect):
+        return Occasion.BATCH_CRASH
+    return Occasion.BRIEF_CRASH
+
+
+def _follows_response(effect: NextEffect | None, usual: UsualRequest) -> bool:
+    """Return whether the web server always has an effect after its response, as with a mail from a thread."""
+    return effect is not None and all(effect.site in baseline.late_sites for baseline in usual.baselines)
+
+
+def _is_in_slow_work(point: CrashPoint, usual: UsualRequest) -> bool:
+    """Return whether a crash hits the body of one of `long_tasks`, or a slow stretch of a task that is not listed."""
+    if point.task in usual.declared.is_long_by_task:
+        return is_long_task(point.task, usual) and point.step in _IN_BODY
+    return all(_is_in_long_stretch(point, baseline) for baseline in usual.baselines)
+
+
+def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequest) -> Occasion:
+    """Return what it takes for an effect to fail.
+
+    A mail or a call commonly fails. The application's own database is commonly down (OUTAGE), but it seldom loses an
+    answer (OWN_ANSWER) or fails between two quick operations (MIDWAY).
+    """
+    if point.fault is Fault.TIME_LIMIT:
+        return Occasion.TIME_LIMIT
+    if failed.kind not in _OWN_SERVICES:
+        return Occasion.OUTSIDE_CALL
+    if point.lets_effect_happen:
+        return Occasion.OWN_ANSWER
+    if _is_exposed_for_long(point.task, failed, usual):
+        return Occasion.OUTAGE
+    calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
+    for position, call in enumerate(calls):
+        if call.site == failed.site:
+            earlier_calls = calls[:position]
+            return Occasion.OUTAGE if _is_like_outage(call, earlier_calls, usual) else Occasion.MIDWAY
+    return Occasion.UNKNOWN
 
 
 def _has_expiry(task: str, usual: UsualRequest) -> bool:
@@ -113,13 +156,21 @@ def _has_expiry(task: str, usual: UsualRequest) -> bool:
     return any(event.kind == Kind.EXPIRES and event.name == task for event in usual.last.observation.events)
 
 
-def _is_between_turns(gap: NextEffect | None) -> bool:
-    """A loop that mails two test users in a moment mails thousands in production."""
-    return gap is not None and gap.occurrence > 1 and gap.kind in _MESSAGES
+def _is_between_turns(next_effect: NextEffect | None) -> bool:
+    """Return whether a crash comes between two mails, calls or publications of a loop.
+
+    A loop that mails two test users in a moment mails thousands in production.
+    """
+    if next_effect is None:
+        return False
+    return next_effect.occurrence > 1 and next_effect.kind in _MESSAGES
 
 
 def find_broker_occasion(usual: UsualRequest) -> Occasion:
-    """A task with a countdown depends on the broker for long. Any other leaves its queue at once."""
+    """Return what it takes for the broker to die while it has a message of the request.
+
+    A reminder with a countdown depends on the broker for long. Any other task leaves its queue at once.
+    """
     has_countdown = usual.postponed_tasks or any(ETA in run.start.detail for run in _list_runs(usual.last) if run.start)
     return Occasion.LONG_CRASH if has_countdown else Occasion.BROKER_CRASH
 
@@ -132,7 +183,7 @@ def find_task_occasion(task: str, usual: UsualRequest) -> Occasion:
 
 
 def is_long_task(task: str, usual: UsualRequest) -> bool:
-    """Return what the experiment file says of a task. Without an entry, measure it."""
+    """Return whether a task is long: as `long_tasks` or `brief_tasks` says, or else as measured."""
     is_long = usual.declared.is_long_by_task.get(task)
     return measure_task(task, usual) >= LONG_RUN if is_long is None else is_long
 
@@ -147,38 +198,53 @@ def measure_task(task: str, usual: UsualRequest) -> float:
 
 
 def list_payments(usual: UsualRequest) -> Iterator[Payment]:
-    """Yield a request's payments. The paying code's next write records one, or else that of a task in its lineage."""
-    effects = [owned for owned in usual.reference.recordings[-1].effects if _is_work(owned.effect, usual)]
-    for position, call in enumerate(effects):
+    """Yield each payment of a usual request with the write that records it, such as a charge and `state = 'paid'`."""
+    work = [owned for owned in _get_usual_effects(usual) if _is_work(owned.effect, usual)]
+    for position, call in enumerate(work):
         if name_effect(call.effect.kind, call.effect.target) in usual.payments:
-            writes = [later for later in effects[position + 1 :] if _may_store(later.effect)]
-            writes = [write for write in writes if write.effect.action is not Action.REMOVE]  # such as a lock's release
-            lineage = _list_lineage(call.owner, usual)
-            yield Payment(call, next((write for owner in lineage for write in writes if write.owner == owner), None))
+            later_work = work[position + 1 :]
+            yield Payment(call, _find_payment_record(call.owner, later_work, usual))
+
+
+def _find_payment_record(payer: Owner, later_work: Sequence[OwnedEffect], usual: UsualRequest) -> OwnedEffect | None:
+    """Return the payer's next write, or else that of the nearest task that follows from it; None if none writes."""
+    writes = [owned for owned in later_work if _may_store(owned.effect)]
+    for owner in _list_lineage(payer, usual):
+        for write in writes:
+            if write.owner == owner:
+                return write
+    return None
 
 
 def _list_lineage(first: Owner, usual: UsualRequest) -> list[Owner]:
-    """Return a task or the web server, and then the tasks that follow from it, the nearest first.
-
-    A task that merely runs later is not among them. A chord's body follows from every member, whichever ends last.
-    """
-    successors: dict[Owner, set[str]] = defaultdict(set)
-    publications = [
-        owned for owned in usual.reference.recordings[-1].effects if owned.effect.kind is EffectKind.PUBLISH
-    ]
-    for owner, effect in publications:
-        successors[owner].add(effect.target)
-    canvas_steps = {owner: effect.target for owner, effect in publications if not effect.where}
-    members = {event.name for event in usual.last.observation.events if event.kind == Kind.EXPECTS}
-    for member in members.difference(canvas_steps):  # another member published its successor
-        successors[member].update(canvas_steps.values())
+    """Return a task or the web server, then the tasks that it publishes, then those that they publish, and so on."""
+    successors = _map_successors(usual)
     lineage = [first]
-    for owner in lineage:
+    for owner in lineage:  # breadth first: the loop also visits what it appends
         lineage += sorted(successors[owner].difference(lineage))
     return lineage
 
 
+def _map_successors(usual: UsualRequest) -> defaultdict[Owner, set[str]]:
+    """Return the names of the tasks that each task, or the web server, may publish."""
+    successors: defaultdict[Owner, set[str]] = defaultdict(set)
+    next_canvas_step = {}
+    for owner, effect in _get_usual_effects(usual):
+        if effect.kind is EffectKind.PUBLISH:
+            successors[owner].add(effect.target)
+            if not effect.where:  # Celery published it, and no line of the application
+                next_canvas_step[owner] = effect.target
+    # Only the member that ends last publishes a chord's body, but any member may be that one.
+    members = {event.name for event in usual.last.observation.events if event.kind == Kind.EXPECTS}
+    for member in members.difference(next_canvas_step):
+        successors[member].update(next_canvas_step.values())
+    return successors
+
+
 def _may_store(effect: Effect) -> bool:
+    """Return whether an effect stores data, or may do so through an unseen driver."""
+    if effect.action is Action.REMOVE:  # such as a lock's release
+        return False
     return is_stored(effect) or effect.kind is EffectKind.DRIVER
 
 
@@ -187,25 +253,15 @@ def is_near_payment(point: CrashPoint, usual: UsualRequest | None) -> bool:
     if usual is None:
         return False
     victim = WEB if point.trial.hits_web else point.task
-    may_publish_twice = point.fault or (point.step.has_begun and victim is not WEB)
-    exposed = _list_lineage(victim, usual) if may_publish_twice else [victim]
-    return any(owned and owned.owner in exposed for payment in list_payments(usual) for owned in payment)
-
-
-def _find_error_occasion(point: CrashPoint, failed: NextEffect, usual: UsualRequest) -> Occasion:
-    if point.fault is Fault.TIME_LIMIT:
-        return Occasion.TIME_LIMIT
-    if failed.kind not in _OWN_SERVICES:
-        return Occasion.OUTSIDE_CALL
-    if point.lets_effect_happen:
-        return Occasion.OWN_ANSWER
-    if _is_exposed_for_long(point.task, failed, usual):
-        return Occasion.OUTAGE
-    calls = list_effects(usual.last.list_calls(WEB if point.trial.hits_web else point.task))
-    position = next((position for position, call in enumerate(calls) if call.site == failed.site), None)
-    if position is None:
-        return Occasion.UNKNOWN
-    return Occasion.OUTAGE if _is_like_outage(calls[position], calls[:position], usual) else Occasion.MIDWAY
+    may_rerun_body = point.step.has_begun and victim is not WEB
+    may_publish_twice = point.fault is not None or may_rerun_body  # any error may be retried
+    affected_owners = _list_lineage(victim, usual) if may_publish_twice else [victim]
+    for call, record in list_payments(usual):
+        if call.owner in affected_owners:
+            return True
+        if record and record.owner in affected_owners:
+            return True
+    return False
 
 
 def _is_exposed_for_long(task: str, failed: NextEffect, usual: UsualRequest) -> bool:
@@ -216,37 +272,51 @@ def _is_exposed_for_long(task: str, failed: NextEffect, usual: UsualRequest) -> 
 
 
 def _measure_exposure(task: str, failed: NextEffect, baseline: Baseline) -> float:
-    """Return the seconds in which a server can go down so that this line is the first of a task's writes to fail."""
-    exposure = 0
+    """Return the seconds between the failed line and the previous write of its kind, summed over a task's long runs.
+
+    A task stores `processing`, renders for 3 s, and stores `done`. If the database goes down in those 3 s, `done` is
+    the first write to fail.
+    """
+    microseconds = 0
+    operations = [operation for operation in baseline.observation.operations if operation.effects]
     for run in _list_long_runs(task, baseline):
         last_use = int(run.start.time) if run.start else 0
-        for record in baseline.observation.operations:
-            if record.task == run.task and record.effects and record.effects[0].kind is failed.kind:
-                if record.effects[0].site == failed.site:
-                    exposure += max(0, record.time - last_use)
-                last_use = record.time
-    return exposure / SECOND
+        for operation in operations:
+            effect = operation.effects[0]
+            if operation.task != run.task or effect.kind is not failed.kind:
+                continue
+            if effect.site == failed.site:
+                microseconds += max(0, operation.time - last_use)
+            last_use = operation.time
+    return microseconds / SECOND
 
 
 def _is_like_outage(failed: Effect, earlier: Sequence[Effect], usual: UsualRequest) -> bool:
-    """Return whether a server that was down from the start would have let the code do the same work.
-
-    A task reads its order, sends a mail and marks it. Without its database, it would have stopped before the mail.
-    """
-    has_used_server = any(effect.kind is failed.kind and not _may_fail_unnoticed(effect) for effect in earlier)
-    has_worked = any(_is_work(effect, usual) for effect in earlier)
-    return not has_used_server and not (has_worked and failed.follows_query)
+    """Return whether a server that was down from the start would have let the code do the same work."""
+    earlier_uses = [effect for effect in earlier if effect.kind is failed.kind]
+    if not all(map(_may_fail_unnoticed, earlier_uses)):  # an outage would have stopped the code there
+        return False
+    if not failed.follows_query:  # this is the first time that the code needs the server
+        return True
+    # A task reads its order, sends a mail and marks it. Without its database, it would have stopped before the mail.
+    return not any(_is_work(effect, usual) for effect in earlier)
 
 
 def _may_fail_unnoticed(effect: Effect) -> bool:
+    """Return whether the task may go on if an effect fails, as in a signal's receiver or with a cache."""
     return effect.is_in_receiver or effect.action is Action.CACHE
 
 
 def _is_work(effect: Effect, usual: UsualRequest) -> bool:
+    """Return whether an effect is more than a read, a write to a cache or bookkeeping."""
     return not (effect.is_read or effect.action is Action.CACHE or usual.is_bookkeeping(effect.kind, effect.target))
 
 
 def _is_in_long_stretch(point: CrashPoint, baseline: Baseline) -> bool:
+    """Return whether a crash comes in a slow stretch of a long run, such as the rendering between two writes.
+
+    A stretch is slow if it takes half a second or a fifth of the run, or if it is the run's longest.
+    """
     place = (point.effect.site, point.effect.occurrence) if point.effect else point.step
     for run in _list_long_runs(point.task, baseline):
         stretches = measure_stretches(baseline.observation, run)
@@ -256,14 +326,21 @@ def _is_in_long_stretch(point: CrashPoint, baseline: Baseline) -> bool:
     return False
 
 
+def _get_usual_effects(usual: UsualRequest) -> Sequence[OwnedEffect]:
+    """Return the effects of the last baseline, in order."""
+    return usual.reference.recordings[-1].effects
+
+
 def _list_long_runs(task: str, baseline: Baseline) -> list[Delivery]:
     return [run for run in _list_runs(baseline) if run.name == task and _measure_run(run) >= LONG_RUN]
 
 
 def _list_runs(baseline: Baseline) -> Deliveries:
+    """Return the runs of a baseline's own tasks."""
     events = [event for event in baseline.observation.events if event.task in baseline.observation.own_tasks]
     return Deliveries(sorted(events, key=lambda event: int(event.time)))
 
 
 def _measure_run(run: Delivery) -> float:
+    """Return the seconds that a run took; 0 if it did not start or end."""
     return (int(run.end.time) - int(run.start.time)) / SECOND if run.start and run.end else 0.0

@@ -1,4 +1,8 @@
-"""Give each harm of a trial its severity, from what the fault takes and what the harm leaves."""
+"""Give each harm of a trial its severity, by the table "Severity" of `docs/harm.md`. This is the judge's last step.
+
+A `Rating` has that table's two columns. The *occasion* is "what it takes", and comes from `occasion`. The *damage* is
+"what it leaves", and is found here. `model/severity.py` says which of each are high.
+"""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -9,8 +13,8 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.proof.compare.claims import Claims, Place, list_places, list_writes
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.continuation import list_held_locks
 from experimento.proof.judge.excuses import AttemptCounter
+from experimento.proof.judge.held_claims import list_held_locks
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.occasion import (
     ORDINARY_DELAY,
@@ -31,37 +35,61 @@ _CONNECTION_ERRORS = (".InterfaceError", ".OperationalError")  # as PEP 249 name
 
 def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | None) -> Verdict:
     """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
-    occasion = find_occasion(analysis.point, usual)
-    if occasion is Occasion.SHORT_INTERVAL and analysis.evidence.overlap and analysis.evidence.overlap.guard:
-        occasion = Occasion.QUEUED_TICKS  # its lock stops a later run, but not a simultaneous one
-    is_any_error = occasion is Occasion.MIDWAY and is_under_claim(analysis.point, usual)
-    is_any_error = is_any_error and not _has_handler_lost_connection(analysis.evidence)
-    harms = []
-    for harm in verdict.harms:
-        needed = Occasion.UNDER_CLAIM if is_any_error and harm.kind is HarmKind.STUCK else occasion
-        harms.append(replace(harm, rating=Rating(needed, _find_damage(harm, analysis, usual))))
+    occasion = _find_trial_occasion(analysis.evidence, usual)
+    harms = [replace(harm, rating=_rate_harm(harm, occasion, analysis, usual)) for harm in verdict.harms]
     doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
-    worst_case = verdict.worst_case and rate_verdict(verdict.worst_case, analysis, usual)
+    worst_case = rate_verdict(verdict.worst_case, analysis, usual) if verdict.worst_case else None
     return replace(verdict, harms=harms, doubt_rating=doubt_rating, worst_case=worst_case)
 
 
+def _find_trial_occasion(evidence: Evidence, usual: UsualRequest | None) -> Occasion:
+    """Return what it takes for a trial's fault to happen in production."""
+    occasion = find_occasion(evidence.point, usual)
+    has_racy_lock = evidence.overlap and evidence.overlap.guard
+    if occasion is Occasion.SHORT_INTERVAL and has_racy_lock:
+        return Occasion.QUEUED_TICKS  # the lock stops a later tick, so two must leave the queue together
+    return occasion
+
+
+def _rate_harm(harm: Harm, occasion: Occasion, analysis: Analysis, usual: UsualRequest | None) -> Rating:
+    """Return a harm's damage with the trial's occasion, or with a commoner one if any exception would do that harm.
+
+    A database seldom fails between `processing` and `done`. But if that leaves the order stuck, so would any bug.
+    """
+    damage = _find_damage(harm, analysis, usual)
+    is_stuck_by_rare_error = harm.kind is HarmKind.STUCK and occasion is Occasion.MIDWAY
+    if not is_stuck_by_rare_error:
+        return Rating(occasion, damage)
+    if is_under_claim(analysis.point, usual) and not _has_handler_lost_connection(analysis.evidence):
+        return Rating(Occasion.UNDER_CLAIM, damage)
+    return Rating(occasion, damage)
+
+
 def _has_handler_lost_connection(evidence: Evidence) -> bool:
-    """A handler that fails on the connection which the fault broke says nothing about any other exception."""
+    """Return whether the error handler failed on the database connection that the fault broke.
+
+    After any other exception, that handler might have released the claim. SQLite has no connection to lose.
+    """
+    if not evidence.failed_handler:
+        return False
     failed = evidence.point.effect
-    if not (evidence.failed_handler and failed and failed.kind is EffectKind.SQL):
+    if failed is None or failed.kind is not EffectKind.SQL:
         return False
     error = evidence.find_in_log(FaultEventKind.CALLBACK_RAISED) or evidence.find_in_log(FaultEventKind.RAISED)
     return error.endswith(_CONNECTION_ERRORS) and not error.startswith("sqlite3.")
 
 
 def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
+    """Return what a harm leaves. UNKNOWN counts as high."""
     if harm.mechanism is Mechanism.EARLY_PUBLICATION:
         return Damage.EARLY_PUBLICATION
     if harm.kind is HarmKind.DELAYED:
         return _find_damage_of_delay(harm, analysis, usual)
     if harm.cause is Diagnosis.BREAKS_LATER_REQUESTS:
         return Damage.UNKNOWN
-    if harm.effects or not harm.is_loss:
+    # The effects may settle it, as a payment or mere bookkeeping does.
+    is_loss_without_effects = harm.is_loss and not harm.effects
+    if not is_loss_without_effects:
         possible = _find_possible_damage(harm.effects, analysis, usual)
         if possible is not Damage.UNKNOWN:
             return possible
@@ -71,27 +99,38 @@ def _find_damage(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> 
 
 
 def _find_damage_of_repeat(harm: Harm, evidence: Evidence) -> Damage:
-    """A mail that a bounded retry sends again after its own lost answer is low, since giving up may lose it.
+    """Return REPEAT, or the low MAIL_IN_DOUBT for a mail that a bounded retry sent again after its own lost answer.
 
-    Ticks never end, so they are no bounded retry. An endless retry shows in the trial that fails every attempt.
+    The code cannot know that the first mail left, so giving up might lose it.
     """
     point = evidence.point
-    failed = point.effect
-    if not (failed and failed.kind is EffectKind.MAIL and point.fault in (Fault.ANSWER_LOST, Fault.HANG_UP)):
+    if point.fault not in (Fault.ANSWER_LOST, Fault.HANG_UP):
         return Damage.REPEAT
-    (repeat,) = harm.effects
-    is_failed_mail = (repeat.task, repeat.kind, repeat.where) == (point.task, failed.kind, failed.where)
-    is_same_call = is_failed_mail and repeat.caller in ("", failed.caller)
-    has_one_copy_per_error = repeat.count - repeat.expected <= evidence.failed_attempts
-    is_left_to_tick = evidence.next_tick is not None and not evidence.next_tick.follows_repeat
-    is_bounded = not (evidence.is_endless or is_left_to_tick)
-    return Damage.MAIL_IN_DOUBT if is_same_call and has_one_copy_per_error and is_bounded else Damage.REPEAT
+    failed = point.effect
+    if failed is None or failed.kind is not EffectKind.MAIL:
+        return Damage.REPEAT
+
+    (repeat,) = harm.effects  # after an error, each repeat has its own harm
+    is_on_failed_line = (repeat.task, repeat.kind, repeat.where) == (point.task, failed.kind, failed.where)
+    is_failed_mail = is_on_failed_line and repeat.caller in ("", failed.caller)
+    if not is_failed_mail:
+        return Damage.REPEAT
+    extra_mails = repeat.count - repeat.expected
+    if extra_mails > evidence.failed_attempts:  # a batch also sent its earlier mails again
+        return Damage.REPEAT
+    is_repeated_by_tick = evidence.next_tick is not None and not evidence.next_tick.follows_repeat
+    if evidence.is_endless or is_repeated_by_tick:  # ticks never end, so they are no bounded retry either
+        return Damage.REPEAT
+    return Damage.MAIL_IN_DOUBT
 
 
 def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | None) -> Damage:
-    """A lock that stays for a minute delays the work. One that stays for a day leaves it stuck."""
+    """Return what a held message or a stale lock leaves.
+
+    A lock that stays for a minute delays the work. One that stays for a day counts as a loss.
+    """
     tick = analysis.evidence.next_tick
-    if harm.cause is not Diagnosis.STALE_LOCK:
+    if harm.cause is not Diagnosis.STALE_LOCK:  # a held message, which is stranded if no worker would requeue it
         return Damage.LOSS if analysis.evidence.crash.is_stranded else Damage.DELAY
     if not tick:  # only a lock without an expiry is reported then
         locks = list_held_locks(analysis)
@@ -99,20 +138,25 @@ def _find_damage_of_delay(harm: Harm, analysis: Analysis, usual: UsualRequest | 
         return Damage.BOOKKEEPING if is_bookkeeping else Damage.LOSS
     if usual and _harms_payment(harm.effects, analysis, usual):
         return Damage.PAYMENT
-    return Damage.DELAY if all(0 < lock.expiry <= ORDINARY_DELAY for lock in tick.locks) else Damage.LOSS
+    do_locks_expire_soon = all(0 < lock.expiry <= ORDINARY_DELAY for lock in tick.locks)
+    return Damage.DELAY if do_locks_expire_soon else Damage.LOSS
 
 
-def _find_possible_damage(
+def _find_possible_damage(  # noqa: PLR0911 - one per rule
     effects: Sequence[EffectDifference], analysis: Analysis, usual: UsualRequest | None
 ) -> Damage:
-    """Return what some differing effects say by themselves. Without any, a nearby payment may be among them."""
-    if not (usual and effects):
+    """Return the damage that some differing effects imply, whatever harm they belong to; UNKNOWN if they imply none."""
+    if usual is None:
+        return Damage.UNKNOWN
+    if not effects:  # nothing shows what went wrong, so assume the worst of code that pays
         return Damage.PAYMENT if is_near_payment(analysis.point, usual) else Damage.UNKNOWN
     if _harms_payment(effects, analysis, usual):
         return Damage.PAYMENT
     work = [effect for effect in effects if not usual.is_bookkeeping(effect.kind, effect.target)]
-    if all(AttemptCounter().counts_attempts(effect, analysis) for effect in work):
+    is_only_bookkeeping = all(AttemptCounter().counts_attempts(effect, analysis) for effect in work)
+    if is_only_bookkeeping:
         return Damage.BOOKKEEPING
+    # Storing `failed` accounts for missing work, but not for a repeat or a doubt.
     if any(effect.deviation is not Deviation.MISSING for effect in effects):
         return Damage.UNKNOWN
     if analysis.is_failed_by_sweeper:
@@ -121,9 +165,10 @@ def _find_possible_damage(
 
 
 def _is_failed_by_handler(analysis: Analysis) -> bool:
-    """A pool process dies, and a receiver of `task_failure` stores `failed` in a row or a key of the request.
+    """Return whether a handler marked one of the request's rows or keys as failed after the pool process died.
 
-    A new row in a table of errors leaves the job as it was.
+    A receiver of `task_failure` sets the job's state to `failed`. A new row in a table of errors does not count,
+    since it leaves the job as it was.
     """
     evidence = analysis.evidence
     operations = evidence.observation.after_worker_lost if evidence.observation else ()
@@ -141,44 +186,82 @@ def _harms_payment(effects: Sequence[EffectDifference], analysis: Analysis, usua
     records = [record for call, record in list_payments(usual) if record and call.effect.target in made_calls]
     if not records:
         return False
-    absent = [effect for effect in effects if effect.deviation in (Deviation.MISSING, Deviation.UNSEEN)]
-    return any(record.effect in analysis.list_usual_effects_of(effect) for record in records for effect in absent)
+    maybe_missing = [effect for effect in effects if effect.deviation in (Deviation.MISSING, Deviation.UNSEEN)]
+    absent_effects = [effect for missing in maybe_missing for effect in analysis.list_usual_effects_of(missing)]
+    return any(record.effect in absent_effects for record in records)
 
 
-def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) -> Damage:
-    evidence = analysis.evidence
-    if harm.mechanism is Mechanism.LATE_WRITE:  # what replaces the task's write is the harm
+def _find_damage_of_loss(harm: Harm, analysis: Analysis, usual: UsualRequest) -> Damage:  # noqa: PLR0911 - one per rule
+    """Return LOSS, or a low damage if the failure is visible or nothing of value is affected."""
+    if harm.mechanism is Mechanism.LATE_WRITE:  # here the write that replaces the task's result is itself the harm
         return Damage.LOSS
-    if harm.trial.hits_web and (evidence.failure or evidence.is_unanswered):
+    has_request_failed = analysis.evidence.failure or analysis.evidence.is_unanswered
+    if harm.trial.hits_web and has_request_failed:
         return Damage.SEEN
-    if harm.kind is HarmKind.HALF_DONE:  # work that is stuck or skipped stays undone even if someone retries it
-        is_unintended = analysis.has_stranded_items or evidence.lost_retry or analysis.owes_retry
-        if analysis.handling.records and not analysis.has_stranded_items:
+    # Someone may retry work that is half done. Work that is stuck or skipped would stay undone even then.
+    if harm.kind is HarmKind.HALF_DONE and not analysis.has_stranded_items:
+        if analysis.handling.records:
             return Damage.RECORDED
-        left = [effect for _owner, effect in (*analysis.handling.left, *analysis.unsaved_children)]
-        if not is_unintended and all(usual.is_bookkeeping(effect.kind, effect.target) for effect in left):
+        if _has_given_up_after_bookkeeping(analysis, usual):
             return Damage.BOOKKEEPING
-    work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]
-    if work and all(_is_replaced(effect, analysis) for effect in work):
+    missing_work = [effect for effect in harm.effects if not usual.is_bookkeeping(effect.kind, effect.target)]
+    if missing_work and all(_is_replaced(effect, analysis) for effect in missing_work):
         return Damage.REPLACED
-    is_complete = harm.trigger.step.has_begun and not (analysis.differences or analysis.owes_retry)
-    is_awaited = evidence.state is not None and (evidence.state.has_backend or evidence.state.effects == 0)
-    return Damage.BOOKKEEPING if is_complete and not is_awaited else Damage.LOSS
+    if _is_lost_only_in_celery(harm, analysis):
+        return Damage.BOOKKEEPING
+    return Damage.LOSS
+
+
+def _has_given_up_after_bookkeeping(analysis: Analysis, usual: UsualRequest) -> bool:
+    """Return whether a task for which no retry was due left only bookkeeping, such as a key with its progress."""
+    if analysis.evidence.lost_retry or analysis.owes_retry:
+        return False
+    left = (*analysis.handling.left, *analysis.unsaved_children)
+    return all(usual.is_bookkeeping(effect.kind, effect.target) for _owner, effect in left)
+
+
+def _is_lost_only_in_celery(harm: Harm, analysis: Analysis) -> bool:
+    """Return whether a lost task had all its effects, and nobody misses its result.
+
+    A task sends its mail, and is killed just before Celery records its success.
+    """
+    if not harm.trigger.step.has_begun:
+        return False
+    if analysis.differences or analysis.owes_retry:
+        return False
+    state = analysis.evidence.state
+    if state is None:
+        return True
+    if state.has_backend:  # a client may wait for the result
+        return False
+    witness_found_nothing = state.effects == 0
+    return not witness_found_nothing
 
 
 def _is_replaced(missing: EffectDifference, analysis: Analysis) -> bool:
-    """`state = 'started'` was never stored, but `state = 'done'` was. Nothing replaces `total = total + 5`."""
-    absent = analysis.list_usual_effects_of(missing)
-    if not (absent and missing.kind.is_store):
+    """Return whether a missing write would have been removed or overwritten anyway.
+
+    `state = 'started'` was never stored, but `state = 'done'` was. Nothing replaces `total = total + 5`.
+    """
+    if not missing.kind.is_store:
         return False
+    absent_writes = analysis.list_usual_effects_of(missing)
+    if not absent_writes:
+        return False
+    last_absent = absent_writes[-1]
     usual = analysis.usual_effects
-    is_release = any(write.is_removal for write in list_writes(absent[-1]))
-    if not is_release and Claims(usual).is_temporary(absent[-1]):
+    is_release = any(write.is_removal for write in list_writes(last_absent))
+    if not is_release and Claims(usual).is_temporary(last_absent):  # a lock that was never taken is not missed
         return True
+
     done_sites = {effect.site for _owner, effect in analysis.effects}
-    later = [effect for effect in usual[usual.index(absent[-1]) + 1 :] if effect.site in done_sites]
-    overwritten = set().union(*map(_list_assigned_places, later))
-    return all(places and places <= overwritten for places in map(_list_assigned_places, absent))
+    later_effects = usual[usual.index(last_absent) + 1 :]
+    overwritten: set[Place] = set()
+    for effect in later_effects:
+        if effect.site in done_sites:
+            overwritten |= _list_assigned_places(effect)
+    places_by_write = [_list_assigned_places(write) for write in absent_writes]
+    return all(places and places <= overwritten for places in places_by_write)
 
 
 def _list_assigned_places(effect: Effect) -> set[Place]:

@@ -1,4 +1,7 @@
-"""The one path from a trial's evidence to its harms, and from those to the row that a diagnosis stores."""
+"""Take a trial from its evidence to its verdict, and from that to the row that a diagnosis stores.
+
+This is the judge's entry point, for live and stored trials alike. The package's docstring defines the terms.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
@@ -14,16 +17,17 @@ from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge import crash_policy, error_policy, late_write_policy, overlap_policy
-from experimento.proof.judge.continuation import add_stale_locks, blame_held_locks, blame_long_claim, may_claim_lapse
+from experimento.proof.judge.continuation import may_claim_lapse
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
 from experimento.proof.judge.handling import separate_handlers
+from experimento.proof.judge.held_claims import add_stale_locks, blame_held_locks, blame_long_claim
 from experimento.proof.judge.model import Analysis, Verdict
 from experimento.proof.judge.rating import rate_verdict
 from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
-from experimento.proof.model.points import Doubt, EffectDifference
+from experimento.proof.model.points import Doubt, EffectDifference, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
 from experimento.proof.model.severity import Occasion, Rating
 
@@ -41,6 +45,16 @@ OVERLAP_POLICY = Policy(overlap_policy.compare_with_sequence, overlap_policy.dec
 LATE_WRITE_POLICY = Policy(late_write_policy.compare_orders, late_write_policy.decide)
 
 
+def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
+    """Return the report's row for a trial. `usual` has the baselines, and is None if the workers record no effects."""
+    policy = choose_policy(evidence)
+    verdict = judge(evidence, policy, usual)
+    row = make_row(verdict, evidence, usual)
+    if evidence.stands_in_for:  # that point was skipped, and borrows the result of this harmless trial
+        return replace(row, point=evidence.stands_in_for, shared_with=row.point, seconds=0.0, excused=())
+    return row
+
+
 def choose_policy(evidence: Evidence) -> Policy:
     """Return the policy for a trial's kind of fault. A request without a fault is judged like a crashed one."""
     if evidence.overlap:
@@ -49,33 +63,32 @@ def choose_policy(evidence: Evidence) -> Policy:
 
 
 def judge(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Verdict:
-    """Return the harms of a trial. `usual` is None if the workers record no effects."""
-    was_observed = evidence.state or (evidence.observation and usual)
-    has_tick_ended = evidence.next_tick is None or evidence.next_tick.has_ended
-    if not (was_observed and evidence.has_ended and has_tick_ended):
+    """Return the verdict of a trial: its harms, each with its severity."""
+    if _was_observed_to_end(evidence, usual):
+        analysis = analyze(evidence, policy, usual)
+        verdict = _decide_with_doubts(analysis, policy)
+    else:
         analysis = Analysis(evidence)
         verdict = Verdict(HarmKind.UNDECIDED, why=evidence.why or _("alguna de sus tareas no terminó"))
-    else:
-        analysis = analyze(evidence, policy, usual)
-        verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
-        doubted = add_doubts(analysis)
-        may_hide_harm = len(doubted.differences) > len(analysis.differences) or verdict.kind is HarmKind.LOCKED
-        if (verdict.harms or may_hide_harm) and doubted.differences != list(analysis.differences):
-            verdict = replace(policy.decide(doubted), excused=verdict.excused, worst_case=verdict)
     verdict = blame_long_claim(verdict, analysis, usual)
     verdict = add_stale_locks(verdict, evidence)
     verdict = blame_held_locks(verdict, analysis, usual)
-    # The later requests did not wait for the claim either.
-    is_wait_to_blame = analysis.may_claim_lapse and verdict.worst_case is not None
-    if evidence.is_blamed_for_later_failure and not is_wait_to_blame:
-        case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
-        harms = [*verdict.harms, Harm.blame(HarmKind.FAILED, evidence.point, case)]
-        verdict = replace(verdict, harms=harms, worst_case=None)
+    verdict = _add_later_failure(verdict, analysis)
     return rate_verdict(verdict, analysis, usual)
 
 
+def _was_observed_to_end(evidence: Evidence, usual: UsualRequest | None) -> bool:
+    """Return whether all of a trial's tasks ended, and left Celery's records or effects to judge them by."""
+    if not evidence.has_ended:
+        return False
+    if evidence.next_tick and not evidence.next_tick.has_ended:
+        return False
+    can_compare_effects = evidence.observation is not None and usual is not None
+    return can_compare_effects or evidence.state is not None
+
+
 def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> Analysis:
-    """Compare a trial's request with the baselines, and take out the differences that a rule excuses."""
+    """Return how a trial's request differs from the baselines, without the differences that a rule excuses."""
     if usual is None or evidence.observation is None:
         return Analysis(evidence)
     request = ObservedRequest(usual, evidence.observation)
@@ -91,29 +104,51 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         payments=usual.payments | find_payments(request.recording.effects, usual.declared),
     )
     analysis = replace(analysis, may_claim_lapse=may_claim_lapse(analysis, usual))
-    if evidence.rerun:
+    if evidence.rerun:  # the proof ran the failed task once more, to see whether it was stuck
         after_rerun = replace(evidence, observation=evidence.rerun, rerun=None)
         analysis = replace(analysis, rerun=analyze(after_rerun, policy, usual))
     analysis = excuse_differences(policy.compare(analysis, request))
-    if analysis.excused_names:  # a repeat hides lesser differences, such as another total beside `attempts + 1`
+    if analysis.excused_names:
+        # An excused `attempts + 1` may have hidden a wrong total in the same write. Compare again without it.
         analysis = excuse_differences(policy.compare(analysis, request))
     return analysis if evidence.overlap else add_partial_totals(analysis)
 
 
-def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
-    """Judge a trial by the policy of its fault, and return its row."""
-    row = make_row(judge(evidence, choose_policy(evidence), usual), evidence, usual)
-    if evidence.stands_in_for:
-        return replace(row, point=evidence.stands_in_for, shared_with=row.point, seconds=0.0, excused=())
-    return row
+def _decide_with_doubts(analysis: Analysis, policy: Policy) -> Verdict:
+    """Return the policy's verdict. If a rule of `doubts` applies, decide again and keep the first as `worst_case`.
+
+    A retry sends the same `PATCH` twice. That is undecided, and a repeat in the worst case.
+    """
+    verdict = replace(policy.decide(analysis), excused=list_excused(analysis))
+    with_doubts = add_doubts(analysis)
+    if with_doubts.differences == list(analysis.differences):
+        return verdict
+    has_new_differences = len(with_doubts.differences) > len(analysis.differences)
+    may_hide_harm = has_new_differences or verdict.kind is HarmKind.LOCKED
+    if verdict.harms or may_hide_harm:
+        return replace(policy.decide(with_doubts), excused=verdict.excused, worst_case=verdict)
+    return verdict  # a result that is harmless even in the worst case needs no doubt
+
+
+def _add_later_failure(verdict: Verdict, analysis: Analysis) -> Verdict:
+    """Return the verdict with one more harm, if the fault left data that made later requests fail."""
+    evidence = analysis.evidence
+    if not evidence.is_blamed_for_later_failure:
+        return verdict
+    is_in_doubt = verdict.worst_case is not None
+    if is_in_doubt and analysis.may_claim_lapse:
+        return verdict  # they may have failed only because the proof did not wait for the claim to lapse
+    case = BREAKS_LATER_REQUESTS.blame(Fact.of("later_failed", why=evidence.later_failure))
+    harm = Harm.blame(HarmKind.FAILED, evidence.point, case)
+    return replace(verdict, harms=[*verdict.harms, harm], worst_case=None)
 
 
 def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
-    """Return a verdict with the released codes and keys. The reports and the JUnit cases read only this."""
+    """Return a verdict as the row that a diagnosis stores. The reports and the JUnit cases read only this."""
     outcome = verdict.kind.row_outcome
     if any(harm.cause is Diagnosis.BREAKS_LATER_REQUESTS for harm in verdict.harms):
         outcome = choose_worst([outcome, CrashOutcome.FAILED])
-    files = usual.describe_effects(verdict.stray_files or ()) if usual and outcome is CrashOutcome.ONCE else []
+    stray_files = _describe_stray_files(verdict, evidence, usual) if outcome is CrashOutcome.ONCE else ()
     requests = [evidence.request] if evidence.request else []
     depends_on_kept_key = any(effect.doubt is Doubt.KEPT_KEY for effect in verdict.effects)
     return CrashRow(
@@ -130,9 +165,9 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
         effects=tuple(verdict.effects),
         is_compared=evidence.observation is not None or not evidence.has_ended,
         sent_at=evidence.sent_at,
-        is_void=verdict.stray_files == [],
+        is_void=verdict.stray_files == [],  # it got no response, and left not even a file
         breaks_later_requests=bool(evidence.later_failure),
-        leftovers=tuple(replace(file, target=evidence.file_paths.get(file.site) or file.target) for file in files),
+        leftovers=stray_files,
         needed_later_request=evidence.awaited_later_request and not verdict.effects,
         error=_describe_error(verdict, evidence, usual),
         excused=tuple(verdict.excused),
@@ -146,15 +181,30 @@ def make_row(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -
 
 
 def add_baseline_harms(row: CrashRow, findings: Iterable[Finding], missing: Sequence[EffectDifference]) -> CrashRow:
-    """Give the one row of all the requests without a fault their merged findings and missing effects."""
+    """Return the row "no crash" with the findings and the missing effects of all the requests without a fault."""
     harms = share_missing_effects([Harm.from_finding(finding, row.point) for finding in findings], missing)
     harms = [replace(harm, rating=Rating(Occasion.NO_FAULT)) for harm in harms]
     return replace(row, diagnoses=tuple(harm.to_document(missing) for harm in harms), effects=tuple(missing))
 
 
+def _describe_stray_files(
+    verdict: Verdict, evidence: Evidence, usual: UsualRequest | None
+) -> tuple[RequestEffect, ...]:
+    """Return the files that an unanswered request left, each with its real path if the proof found that."""
+    if usual is None:
+        return ()
+    files = usual.describe_effects(verdict.stray_files or ())
+    return tuple(replace(file, target=evidence.file_paths.get(file.site) or file.target) for file in files)
+
+
 def _describe_error(verdict: Verdict, evidence: Evidence, usual: UsualRequest | None) -> ErrorResult | None:
+    """Return what a row says about its injected error; None if there was none, or it could not be judged."""
+    if not evidence.fault_log:
+        return None
+    if not evidence.has_ended:
+        return None
     outcome = verdict.kind.error_outcome
-    if not (outcome and usual and evidence.fault_log and evidence.has_ended):
+    if outcome is None or usual is None:
         return None
     attempts = max(evidence.failed_attempts, MAX_ATTEMPTS) if evidence.is_endless else evidence.failed_attempts
     left = tuple(usual.describe_effects(verdict.left))

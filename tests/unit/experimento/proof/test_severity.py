@@ -13,7 +13,7 @@ from experimento.causes.trials import Trial
 from experimento.journal.deliveries import Delivery
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import GapFinder
-from experimento.proof.judge.continuation import blame_held_locks
+from experimento.proof.judge.held_claims import blame_held_locks
 from experimento.proof.judge.model import Verdict
 from experimento.proof.judge.occasion import can_be_high, find_occasion
 from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
