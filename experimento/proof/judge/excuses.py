@@ -1,4 +1,7 @@
-"""Every rule by which the judge sets an effect aside. The page of a diagnosis lists what each one did.
+"""Set aside the effects that differ and do no harm, such as a cache entry or a count of attempts.
+
+`verdict.analyze` calls `excuse_differences` after the comparison, and before a policy names the harm. The policies ask
+`has_left_work` whether a failed request is half done. `list_excused` gives the report all that was set aside.
 
 To add a rule, write a subclass of `Excuse` with an example in its docstring, and put it in `EXCUSES`. A rule that
 rests on a name takes it from `Guess`, and also checks the data.
@@ -21,6 +24,56 @@ from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
 from experimento.proof.model.row import ExcusedEffect
+
+
+def excuse_differences(analysis: Analysis) -> Analysis:
+    """Return the analysis with the differences that a rule covers moved to `excused`.
+
+    A retry repeats `SET attempts = attempts + 1, total = total + 5`. The column `attempts` is excused, but the
+    difference stays because of `total`.
+    """
+    remaining = []
+    excused = list(analysis.excused)
+    excused_names = set()
+    unexcused_names = set()
+    for difference in analysis.differences:
+        for part in _split_by_column(difference):
+            rule = _find_covering_rule(part, analysis)
+            if rule is None:
+                remaining.append(difference)
+                unexcused_names.add(_get_name(part))
+                continue
+            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.own_line, part.changed))
+            if part.deviation is Deviation.REPEATED:
+                excused_names.add(_get_name(part))
+    if excused_names:  # a new row may copy an excused counter, as into `receipts.attempt`
+        writes = [write for write in analysis.claims.writes if write.value]
+        excused_names |= {write.name for write in writes if find_bookkeeping_rule(write, analysis)}
+    return replace(
+        analysis,
+        differences=list(dict.fromkeys(remaining)),
+        excused=excused,
+        excused_names=excused_names - unexcused_names,
+    )
+
+
+def has_left_work(effects: Iterable[OwnedEffect], analysis: Analysis) -> bool:
+    """Return whether some effects include work that a failed request must not leave: a charge, but no stray file."""
+    return not all(_find_leftover_rule(owned, analysis) for owned in list_changes(effects, analysis))
+
+
+def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
+    """Return all that the rules set aside: differences, what was never compared, and what a failed request left."""
+    candidates = [(effect, _find_explaining_rule(effect, analysis)) for effect in _list_passed_over(analysis)]
+    has_failed_midway = analysis.evidence.failure and analysis.own_missing
+    if has_failed_midway or analysis.evidence.is_unanswered:
+        candidates += [(owned.effect, _explain_leftover(owned, analysis)) for owned in analysis.effects]
+    excused = [
+        ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.own_line)
+        for effect, rule in candidates
+        if rule
+    ]
+    return list(dict.fromkeys([*analysis.excused, *excused]))
 
 
 class Excuse:
@@ -87,15 +140,19 @@ class DisposableKey(Excuse):
     is_guess = True
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        """Return whether a key is both named and used like a cache or a rate limit."""
         effect = write.effect
         if effect.kind is not EffectKind.REDIS or not Guess.DISPOSABLE_KEY.fits(effect.target):
             return False
-        is_counter = "INCR" in effect.target and _adds_one(effect) and not Guess.AMOUNT.fits(effect.target)
-        if is_counter or effect.action is not Action.ADD:
+        if effect.action is not Action.ADD:  # such as `SET` or `DEL`
             return True
-        # A crash may come before the `EXPIRE`, so look at a whole request.
+        counts_one = "INCR" in effect.target and _adds_one(effect)
+        if counts_one and not Guess.AMOUNT.fits(effect.target):
+            return True
+        # Any other addition needs a key that expires. A crash may come before the `EXPIRE`, so look at the baselines.
         usual = [other for baseline in analysis.baselines for _owner, other in baseline.effects]
-        return any(other.expiry and name_key(other) == name_key(effect) for other in usual)
+        expiring_keys = {name_key(other) for other in usual if other.expiry}
+        return name_key(effect) in expiring_keys
 
 
 class RecordedFailure(Excuse):
@@ -106,19 +163,28 @@ class RecordedFailure(Excuse):
 
     @classmethod
     def is_record(cls, effect: Effect, declared: Declarations, *, is_lasting: bool) -> bool:
-        """Return whether a handler's effect tells of the failure. A clean-up does not, nor does `error = NULL`."""
-        if not effect.kind.is_store or effect.action is Action.CACHE:
+        """Return whether a handler's effect reports the failure. `is_lasting` says that it left a change that stays."""
+        is_message_or_cache = not effect.kind.is_store or effect.action is Action.CACHE
+        if is_message_or_cache:
+            # It needs a word such as `failed`, unless it counts as a cache only because its errors are ignored.
             return effect.is_best_effort or mentions_new_failure(effect, usual=())
-        if effect.action is Action.REMOVE:
+        if effect.action is Action.REMOVE:  # a clean-up
             return False
-        writes = [write for write in list_column_writes(effect) if NULL not in write.value]
-        undeclared = [write for write in writes if not declared.is_work_column(write.table, write.column)]
-        if any(Guess.FAILURE.fits(write.column) or AttemptCounter.is_counter(write) for write in undeclared):
+
+        # `error = NULL` reports nothing, nor does a column that `treat_as` declares as work.
+        filled = [write for write in list_column_writes(effect) if NULL not in write.value]
+        candidates = [write for write in filled if not declared.is_work_column(write.table, write.column)]
+        if any(Guess.FAILURE.fits(write.column) for write in candidates):  # `failed_at = now()`
             return True
-        is_declared_work = undeclared != writes and all(write.is_stamp for write in undeclared)
-        return is_lasting and not is_declared_work
+        if any(AttemptCounter.is_counter(write) for write in candidates):  # `attempts = attempts + 1`
+            return True
+        fills_work_column = len(candidates) < len(filled)
+        if fills_work_column and all(write.is_stamp for write in candidates):  # the rest is only `updated_at`
+            return False
+        return is_lasting  # any other value counts if it stays, such as `state = 'bounced'`
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        """Return whether an effect wrote only rows that a handler has marked as failed."""
         failed_rows = {change.row for record in analysis.handling.records for change in record.changes or ()}
         rows = {change.row for change in owned.effect.changes or ()}
         return bool(rows) and rows <= failed_rows
@@ -145,6 +211,7 @@ class ErrorHandler(Excuse):
     title = N_("lo que hace o deshace un manejador de errores")
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        """Return whether a handler made up for a difference, as by deleting a duplicate. Missing work never counts."""
         return difference.deviation is not Deviation.MISSING and difference.where in analysis.handling.compensated
 
     def explains(self, effect: Effect, analysis: Analysis) -> bool:
@@ -158,13 +225,18 @@ class Timestamp(Excuse):
     title = N_("una marca de tiempo")
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        """Return whether a write stores nothing but the present time."""
         if write.row:
             return write.is_stamp
-        effect = write.effect  # an agent that reads no rows leaves timestamps out of the values
-        is_unread_update = effect.kind is EffectKind.SQL and effect.action is Action.SET and effect.changes is None
-        return is_unread_update and not effect.values
+        effect = write.effect
+        is_update = effect.kind is EffectKind.SQL and effect.action is Action.SET
+        if not is_update:
+            return False
+        # An agent that reads no rows leaves timestamps out of the values, so none remain.
+        return effect.changes is None and not effect.values
 
     def explains(self, effect: Effect, analysis: Analysis) -> bool:
+        """Return whether an effect wrote only the present time, which is recorded as an empty value."""
         writes = list_column_writes(effect)
         return bool(writes) and not any(write.value for write in writes)
 
@@ -185,17 +257,22 @@ class AttemptCounter(Excuse):
 
     def counts_attempts(self, difference: EffectDifference, analysis: Analysis) -> bool:
         """Return whether a repeat only counts or logs another attempt. After a crash, that is a low harm."""
-        effects = analysis.list_effects_of(difference)
-        is_repeat = difference.deviation is Deviation.REPEATED and difference.kind.is_store
-        if not (is_repeat and effects) or _is_declared_work(difference, analysis):
+        is_repeated_write = difference.deviation is Deviation.REPEATED and difference.kind.is_store
+        if not is_repeated_write:
             return False
-        if difference.kind is EffectKind.REDIS:
+        effects = analysis.list_effects_of(difference)
+        if not effects or _is_declared_work(difference, analysis):
+            return False
+        if difference.kind is EffectKind.REDIS:  # a key: `INCR attempts:17`
             return all(map(self._is_named_key, effects)) and self._are_counting_keys(effects)
-        if writes := list_repeated_writes(difference, analysis):
+        if writes := list_repeated_writes(difference, analysis):  # a column: `attempts = attempts + 1`
             return all(map(self.is_counter, writes))
+
+        # A log, such as the table `delivery_attempts`, may get one more entry for each retry.
         name = _get_name(difference)
         is_log = self._is_named_log(name) and all(_adds_one_entry(effect, name) for effect in effects)
-        return is_log and difference.count - difference.expected <= self._count_retries(difference, analysis)
+        extra_entries = difference.count - difference.expected
+        return is_log and extra_entries <= self._count_retries(difference, analysis)
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
         return bool(analysis.point.fault) and self.is_counter(write)
@@ -206,30 +283,36 @@ class AttemptCounter(Excuse):
         row = write.row
         if row is None:
             return False
-        is_count_in_table = cls._is_named(row.table) and Guess.COUNT.fits(write.column)
-        if not (cls._is_named(write.column) or is_count_in_table):
+        is_count_in_table = cls._is_named_for_attempts(row.table) and Guess.COUNT.fits(write.column)
+        if not (cls._is_named_for_attempts(write.column) or is_count_in_table):
             return False
         if row.before is None or row.unit_steps is None:  # a first value, or an agent that records no steps
             return True
-        is_time = len(write.value) != 1
-        is_detail = write.column not in row.steps and Guess.ATTEMPT_DETAIL.fits(write.column)
-        step = -1 if Guess.COUNTDOWN.fits(write.column) else 1
-        return is_time or is_detail or row.unit_steps.get(write.column) == step
+        is_time = len(write.value) != 1  # any other value has exactly one digest
+        if is_time:
+            return True
+        is_number = write.column in row.steps
+        if not is_number and Guess.ATTEMPT_DETAIL.fits(write.column):  # `last_attempt_error`
+            return True
+        expected_step = -1 if Guess.COUNTDOWN.fits(write.column) else 1  # `retries_left` counts down
+        return row.unit_steps.get(write.column) == expected_step
 
     @classmethod
-    def _is_named(cls, name: str) -> bool:
-        """`attempt_score` and `quiz_attempt:*:score` are named for a score."""
+    def _is_named_for_attempts(cls, name: str) -> bool:
+        """Return whether a name stands for attempts. `attempt_score` and `quiz_attempt:*:score` stand for a score."""
         return Guess.ATTEMPT.fits(name) and not Guess.AMOUNT.fits(name)
 
     @classmethod
     def _is_named_log(cls, name: str) -> bool:
-        return cls._is_named(name) and Guess.ATTEMPT_LOG.fits(name)
+        """Return whether a name stands for a log of attempts, as `delivery_attempts` does."""
+        return cls._is_named_for_attempts(name) and Guess.ATTEMPT_LOG.fits(name)
 
     @classmethod
     def _is_named_key(cls, effect: Effect) -> bool:
+        """Return whether a Redis key or its field is named for attempts. A list or a stream needs a log's name."""
         if effect.target.startswith(("LPUSH", "RPUSH", "XADD")):
             return cls._is_named_log(effect.target)
-        return cls._is_named(f"{effect.target}:{effect.hash_field}")
+        return cls._is_named_for_attempts(f"{effect.target}:{effect.hash_field}")
 
     @staticmethod
     def _are_counting_keys(effects: Sequence[Effect]) -> bool:
@@ -242,14 +325,19 @@ class AttemptCounter(Excuse):
 
     @staticmethod
     def _count_retries(difference: EffectDifference, analysis: Analysis) -> int:
-        """Return how often a task, or one of its calls, was tried again. A loop of three calls may log three rows."""
+        """Return the most retries that the trial shows: by its errors, its task's runs, or any one mail or call.
+
+        A task that runs once more may repeat a loop of three calls, and rightly log three more attempts.
+        """
         point = analysis.point
         failures = analysis.evidence.failed_attempts
-        surplus = analysis.count_surplus()
-        if point.effect and point.fault and not point.fault.loses_answer:  # those attempts had no effect
-            surplus[Site(analysis.victim, point.effect.site)] += failures
+        extra_attempts = analysis.count_surplus()
+        failed_without_effect = point.fault and not point.fault.loses_answer
+        if point.effect and failed_without_effect:  # a refused call is an attempt too
+            extra_attempts[Site(analysis.victim, point.effect.site)] += failures
         calls = {owned.site for owned in analysis.effects if owned.effect.kind in (EffectKind.HTTP, EffectKind.MAIL)}
-        return max(failures, analysis.extra_runs[difference.task], *(surplus[site] for site in calls))
+        call_retries = max((extra_attempts[site] for site in calls), default=0)
+        return max(failures, analysis.extra_runs[difference.task], call_retries)
 
 
 class ExpiringLock(Excuse):
@@ -269,6 +357,7 @@ class StrayFile(Excuse):
     title = N_("un archivo suelto")
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
+        """Return whether an effect is part of an unfinished upload, or a view's write to a file that it created."""
         if owned.effect.kind is EffectKind.HTTP:  # the parts of an upload that was never completed
             return owned.effect.is_new
         if owned.owner is not WEB or owned.effect.kind is not EffectKind.FILE:
@@ -284,19 +373,24 @@ class ChildProcess(Excuse):
     title = N_("tras un error, un proceso hijo que no se repitió")
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        """Return whether, after an error, it does not matter what a child process did unseen."""
         if not analysis.point.fault or difference.kind is not EffectKind.PROCESS:
             return False
         started = analysis.list_effects_of(difference)
         usual = analysis.list_usual_effects_of(difference)
-        is_long_lived = not all(effect.extra_faults for effect in (*started, *usual))  # so its uses are not counted
-        if is_long_lived or len(started) > len(usual):
+        # Only a short-lived child can be made to fail. The uses of any other cannot be counted.
+        is_short_lived = all(effect.extra_faults for effect in (*started, *usual))
+        if not is_short_lived:
+            return False
+        if len(started) > len(usual):  # it ran again, and may have repeated its work
             return False
         is_complete = len(started) == len(usual) and not analysis.own_missing
-        # A child that timed out may have done its work all the same.
-        is_cut_short = any(effect.site == analysis.failed_effect.site for effect in started)
-        is_open = is_cut_short and analysis.evidence.is_single_error
-        has_failed = bool(analysis.evidence.failure) and not is_open
-        return is_complete or has_failed or bool(analysis.handling.records)
+        if is_complete or analysis.handling.records:
+            return True
+        was_cut_short = any(effect.site == analysis.failed_effect.site for effect in started)
+        if was_cut_short and analysis.evidence.is_single_error:
+            return False  # a child that timed out may have done its work all the same
+        return bool(analysis.evidence.failure)  # a visible failure explains the missing work
 
 
 class UnansweredRequest(Excuse):
@@ -306,12 +400,17 @@ class UnansweredRequest(Excuse):
     title = N_("lo que falta de una petición sin respuesta ni efectos")
 
     def covers(self, difference: EffectDifference, analysis: Analysis) -> bool:
+        """Return whether a difference belongs to a request that got no response and left no work."""
         observation = analysis.evidence.observation
-        if not (observation and analysis.evidence.is_unanswered) or has_left_work(analysis.effects, analysis):
+        if observation is None or not analysis.evidence.is_unanswered:
             return False
+        if has_left_work(analysis.effects, analysis):
+            return False
+        if difference.deviation is not Deviation.UNSEEN:
+            return True
         # A call that the agent cannot inspect may have changed something, if it began before the crash.
         begun = list_effects(observation.operations[: observation.operations_before_fault])
-        return difference.deviation is not Deviation.UNSEEN or all(effect.where != difference.where for effect in begun)
+        return all(effect.where != difference.where for effect in begun)
 
 
 class IdempotentCall(Excuse):
@@ -331,8 +430,10 @@ class SameData(Excuse):
     title = N_("una escritura que deja los mismos datos")
 
     def is_bookkeeping(self, write: Write, analysis: Analysis) -> bool:
+        """Return whether a write is an `UPDATE` that changed no column."""
         effect = write.effect
-        return effect.action is Action.SET and _only_updates_rows(effect) and not list_column_writes(effect)
+        is_update = effect.action is Action.SET and _only_updates_rows(effect)
+        return is_update and not list_column_writes(effect)
 
     def explains(self, effect: Effect, analysis: Analysis) -> bool:
         return effect.kind.is_store
@@ -359,31 +460,11 @@ EXCUSES: tuple[Excuse, ...] = (
 ALWAYS_IGNORED = tuple(entry for rule in EXCUSES for entry in rule.ignored_effects)
 
 
-def excuse_differences(analysis: Analysis) -> Analysis:
-    """Move the differences that the rules cover to `excused`. Each column of a statement may have its own rule."""
-    differences = []
-    excused = list(analysis.excused)
-    covered_repeats = set()
-    open_names = set()
-    for difference in analysis.differences:
-        for part in [replace(difference, changed=(name,)) for name in difference.changed] or [difference]:
-            rule = next((rule for rule in EXCUSES if rule.covers(part, analysis)), None)
-            if rule is None:
-                differences.append(difference)
-                open_names.add(_get_name(part))
-                continue
-            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.own_line, part.changed))
-            if part.deviation is Deviation.REPEATED:
-                covered_repeats.add(_get_name(part))
-    if covered_repeats:  # a new row may copy an excused counter, as into `receipts.attempt`
-        writes = [write for write in analysis.claims.writes if write.value]
-        covered_repeats |= {write.name for write in writes if find_bookkeeping_rule(write, analysis)}
-    return replace(
-        analysis,
-        differences=list(dict.fromkeys(differences)),
-        excused=excused,
-        excused_names=covered_repeats - open_names,
-    )
+def _split_by_column(difference: EffectDifference) -> list[EffectDifference]:
+    """Return one difference for each changed column; the difference itself if it names none."""
+    if not difference.changed:
+        return [difference]
+    return [replace(difference, changed=(name,)) for name in difference.changed]
 
 
 def list_repeated_writes(difference: EffectDifference, analysis: Analysis) -> list[Write]:
@@ -393,22 +474,32 @@ def list_repeated_writes(difference: EffectDifference, analysis: Analysis) -> li
 
 
 def _get_name(difference: EffectDifference) -> str:
+    """Return the first `table.column` that a difference is about, or else its target."""
     return difference.changed[0] if difference.changed else difference.target
 
 
 def _is_declared_work(effect: Effect | EffectDifference, analysis: Analysis) -> bool:
+    """Return whether `[app] treat_as` says that an effect matters, whatever its name suggests."""
     return analysis.declared.find_treatment(effect.kind, effect.target) in ("work", "payment")
 
 
 def find_bookkeeping_rule(write: Write, analysis: Analysis) -> Excuse | None:
-    """Return the rule by which a write is no work. An update is none if that holds for each of its columns."""
-    may_guess = not _is_declared_work(write.effect, analysis)
-    allowed_rules = (rule for rule in EXCUSES if may_guess or not rule.is_guess)
-    rule = next((rule for rule in allowed_rules if rule.is_bookkeeping(write, analysis)), None)
-    if rule or write.row or not _only_updates_rows(write.effect):
-        return rule
-    rules = [find_bookkeeping_rule(cell, analysis) for cell in list_column_writes(write.effect)]
-    return rules[0] if rules and all(rules) else None
+    """Return the first rule by which a write is mere bookkeeping; None if it is work."""
+    is_declared_work = _is_declared_work(write.effect, analysis)
+    for rule in EXCUSES:
+        if rule.is_guess and is_declared_work:  # `treat_as` overrules a guess from a name
+            continue
+        if rule.is_bookkeeping(write, analysis):
+            return rule
+
+    # A whole `UPDATE` is bookkeeping if each column is, as in `SET attempts = attempts + 1, updated_at = now()`.
+    is_whole_update = write.row is None and _only_updates_rows(write.effect)
+    if not is_whole_update:
+        return None
+    column_rules = [find_bookkeeping_rule(column, analysis) for column in list_column_writes(write.effect)]
+    if column_rules and all(column_rules):
+        return column_rules[0]
+    return None
 
 
 def list_changes(effects: Iterable[OwnedEffect], analysis: Analysis) -> list[OwnedEffect]:
@@ -417,31 +508,20 @@ def list_changes(effects: Iterable[OwnedEffect], analysis: Analysis) -> list[Own
     return [owned for owned in seen if not find_bookkeeping_rule(Write(owned.effect), analysis)]
 
 
-def has_left_work(effects: Iterable[OwnedEffect], analysis: Analysis) -> bool:
-    """Return whether a request that failed visibly is half done with these effects."""
-    return not all(_find_leftover_rule(owned, analysis) for owned in list_changes(effects, analysis))
-
-
-def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
-    """Return all that the rules set aside: differences, what a failed request left, and what was never compared."""
-    pairs = [(_find_explaining_rule(effect, analysis), effect) for effect in _list_passed_over(analysis)]
-    if analysis.evidence.is_unanswered or (analysis.evidence.failure and analysis.own_missing):
-        for owned in analysis.effects:
-            if owned.effect.action is Action.CACHE:
-                pairs.append((_find_explaining_rule(owned.effect, analysis), owned.effect))
-            elif owned.owner == analysis.victim:
-                rule = find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
-                pairs.append((rule, owned.effect))
-    excused = [
-        ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.own_line)
-        for rule, effect in pairs
-        if rule
-    ]
-    return list(dict.fromkeys([*analysis.excused, *excused]))
+def _explain_leftover(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:
+    """Return the rule by which a failed request may leave a cache entry or an effect of its victim, or None."""
+    if owned.effect.action is Action.CACHE:
+        return _find_explaining_rule(owned.effect, analysis)
+    if owned.owner != analysis.victim:
+        return None
+    return find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
 
 
 def _list_passed_over(analysis: Analysis) -> list[Effect]:
-    """Return the handlers' effects, the writes to a cache that differ, and the extra effects without a difference."""
+    """Return the effects that are not as in the baselines, and for which the comparison reported no difference.
+
+    Those are the handlers' effects, harmless repeats such as a second `PUT`, and extra or missing writes to a cache.
+    """
     differing = {*map(_locate, analysis.differences), *map(_locate, analysis.excused)}
     last_effects = {owned.site: owned.effect for owned in analysis.effects}
     extra = [last_effects[site] for site in analysis.count_surplus() if site.owner is not RELAY]
@@ -455,7 +535,12 @@ def _list_passed_over(analysis: Analysis) -> list[Effect]:
 
 
 def _locate(effect: Effect | EffectDifference | ExcusedEffect) -> tuple[EffectKind, str, str]:
+    """Return the kind and the source lines by which an effect is matched with a difference."""
     return effect.kind, effect.where, effect.own_line
+
+
+def _find_covering_rule(difference: EffectDifference, analysis: Analysis) -> Excuse | None:
+    return next((rule for rule in EXCUSES if rule.covers(difference, analysis)), None)
 
 
 def _find_explaining_rule(effect: Effect, analysis: Analysis) -> Excuse | None:
@@ -467,7 +552,10 @@ def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None
 
 
 def _only_updates_rows(effect: Effect) -> bool:
-    if effect.changes is None or effect.unread or effect.action is Action.UNSURE:
+    """Return whether all of a statement's rows are known, and it inserted and deleted none."""
+    if effect.action is Action.UNSURE:
+        return False
+    if effect.changes is None or effect.unread:
         return False
     return all(row.before and row.after is not None for row in effect.changes)
 
@@ -477,7 +565,9 @@ def _adds_one_entry(effect: Effect, table: str) -> bool:
     if rows := [row for row in effect.changes or () if row.table == table]:
         return len(rows) == 1 and rows[0].before is None
     is_increment = not all(effect.values.values())  # the database computes the value of `n = n + 10`
-    return effect.action is Action.ADD and effect.rows == 1 and not is_increment
+    if is_increment:
+        return False
+    return effect.action is Action.ADD and effect.rows == 1
 
 
 def _adds_one(effect: Effect) -> bool:
@@ -487,5 +577,8 @@ def _adds_one(effect: Effect) -> bool:
 
 def _stores_next_number(earlier: Effect, later: Effect) -> bool:
     """Return whether each field that a write to Redis changes is one more than the earlier write left."""
-    replaced = [value for name, value in earlier.values.items() if not are_equal(value, later.values.get(name, ()))]
-    return later.action is Action.SET and all(are_equal(value, later.counts_from or ()) for value in replaced)
+    if later.action is not Action.SET:
+        return False
+    old_values = [value for name, value in earlier.values.items() if not are_equal(value, later.values.get(name, ()))]
+    new_values_less_one = later.counts_from or ()
+    return all(are_equal(value, new_values_less_one) for value in old_values)

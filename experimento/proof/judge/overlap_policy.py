@@ -1,18 +1,22 @@
-"""Judge two runs at once. They may do what one run does, or what two do in sequence, and nothing else."""
+"""Judge two runs of a task at once. They may do what one run does, or what two do in sequence, and nothing else.
 
-from collections.abc import Iterator, Mapping, Sequence
+The proof *holds* the first run before an effect, starts the second, and then releases the first. In another request,
+it lets the two run in sequence. Both requests are compared with a single run, which gives the analyses `together` and
+`sequence`. `verdict` calls `compare_with_sequence`, applies the `excuses`, and calls `decide`.
+"""
+
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import cast
 
-from celery_accounting.effects.digests import Likeness, compare_values
-from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, Operation, RowChange
+from celery_accounting.effects.record import Action, Effect
 from comun.i18n.language import _
 from experimento.causes import overlaps
 from experimento.causes.model import UNDECIDED
 from experimento.proof.compare.claims import Claims
 from experimento.proof.compare.request import ObservedRequest
-from experimento.proof.compare.row_history import Value
 from experimento.proof.judge.model import Analysis, Verdict
+from experimento.proof.judge.row_locks import correct_for_row_locks
 from experimento.proof.judge.totals import find_overwritten_total
 from experimento.proof.model.evidence import Evidence, Observation, Overlap
 from experimento.proof.model.harm import Harm, HarmKind, describe_differences
@@ -23,7 +27,7 @@ from experimento.proof.model.row import OverlapResult, SecondRun
 
 
 def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analysis:
-    """Keep the differences from one run that two runs in sequence do not have."""
+    """Return the analysis of two runs at once, with only the differences that two runs in sequence do not have."""
     overlap = cast("Overlap", analysis.evidence.overlap)
     usual = request.usual
     if overlap.one_run:  # the baselines have two copies, which may have raced
@@ -35,48 +39,38 @@ def compare_with_sequence(analysis: Analysis, request: ObservedRequest) -> Analy
         differences = observed.compare(analysis.evidence.crash, excused=analysis.excused_names)
         return replace(analysis, effects=observed.recording.effects, differences=differences)
 
-    operations = _order_commits(request.observation.operations, overlap.operations_before_release)
-    together = compare(replace(request.observation, operations=list(_refresh_rows(operations))))
+    together = compare(correct_for_row_locks(request.observation, overlap.operations_before_release))
     sequence = compare(overlap.sequence)
-    races = [difference for difference in together.differences if _needs_overlap(difference, together, sequence)]
-    # Two batches in sequence send more than one batch does, yet nothing twice.
-    surpluses = map(sequence.list_effects_of, sequence.select(Deviation.REPEATED))
-    races = races or list(_list_lost_updates(together, sequence))
-    if not any(race.deviation.is_harm for race in races) and (total := find_overwritten_total(together)):
-        races = [total, *(doubt for doubt in races if doubt.where != total.where)]
-    return replace(
-        together,
-        differences=races or _list_shared_blind_spots(together, usual.last.observation),
-        repeats_in_sequence=any(map(_has_copies, surpluses)),
-    )
+    differences = _list_races(together, sequence)
+    if not differences:
+        differences = _list_shared_blind_spots(together, usual.last.observation)
+    return replace(together, differences=differences, repeats_in_sequence=_repeats_any_item(sequence))
 
 
 def decide(analysis: Analysis) -> Verdict:
-    """Return the harms of an overlap. It is undecided if the hold itself may have caused them, or hidden them."""
+    """Return the verdict of an overlap. It is undecided if the hold itself may have caused a harm, or hidden one."""
     overlap = cast("Overlap", analysis.evidence.overlap)
     failure = analysis.evidence.failure
-    novelties = [effect for effect in analysis.differences if _is_new_line(effect, analysis)]
-    effects = [effect for effect in analysis.differences if effect not in novelties]
-    if not failure:  # otherwise they are the work of its handlers
-        effects += [replace(effect, deviation=Deviation.UNEXPECTED, doubt=Doubt.OVERLAP) for effect in novelties]
-    if overlap.limit and (effects or failure):
+    effects = _doubt_new_lines(analysis)
+    has_gone_wrong = effects or failure
+    if overlap.limit and has_gone_wrong:  # a lock may have expired only because the proof held its run
         why = _("la pausa pudo agotar {limit}. Alárguelo en el entorno de pruebas", limit=overlap.limit)
         return Verdict(HarmKind.UNDECIDED, why=why)
     harms = list(_list_harms(analysis, effects))
-    if overlap.second_run is SecondRun.CUT_SHORT and not harms:
+    if overlap.second_run is SecondRun.CUT_SHORT and not harms:  # the hold ended before the second run could race
         why = _("una caducidad o un límite de tiempo no dejó esperar a la segunda ejecución. Alárguelo para la prueba")
         return Verdict(HarmKind.UNDECIDED, why=why)
-    has_only_doubts = bool(effects) and not any(effect.deviation.is_harm for effect in effects)
-    if has_only_doubts and analysis.point.may_stay_undecided:
+    if _are_only_doubts(effects) and analysis.point.may_stay_undecided:  # it goes under "Not examined"
         return Verdict(HarmKind.UNDECIDED, effects=effects)
-    harmless = HarmKind.FAILED_VISIBLY if failure else HarmKind.NONE
-    return Verdict(
-        harms[0].kind if harms else harmless,
-        harms,
-        effects,
-        is_counted=all(effect.deviation.is_harm for effect in effects),
-        repeats_in_sequence=analysis.repeats_in_sequence,
-    )
+
+    if harms:
+        kind = harms[0].kind  # the worst
+    elif failure:  # one run raised, as on a unique key
+        kind = HarmKind.FAILED_VISIBLY
+    else:
+        kind = HarmKind.NONE
+    are_all_certain = all(effect.deviation.is_harm for effect in effects)
+    return Verdict(kind, harms, effects, is_counted=are_all_certain, repeats_in_sequence=analysis.repeats_in_sequence)
 
 
 def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | None:
@@ -84,6 +78,7 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     overlap = evidence.overlap
     if overlap is None:
         return None
+    # If all of a tick's locks and marks expire within its interval, a slow run would lose them. The report notes that.
     claims = Claims(list_effects(overlap.sequence.operations))
     marks = [key for key in claims.standing_keys if key.action is not Action.CACHE]
     expiry = max((key.expiry for key in (*claims.lock_operations, *marks)), default=0.0)
@@ -98,68 +93,130 @@ def summarize_overlap(verdict: Verdict, evidence: Evidence) -> OverlapResult | N
     )
 
 
+def _doubt_new_lines(analysis: Analysis) -> list[EffectDifference]:
+    """Return the differences, with those from lines that a single run never reaches turned into doubts.
+
+    If a run raised, such lines are its error handlers, and are left out.
+    """
+    on_new_lines = [effect for effect in analysis.differences if _is_new_line(effect, analysis)]
+    on_usual_lines = [effect for effect in analysis.differences if effect not in on_new_lines]
+    if analysis.evidence.failure:
+        return on_usual_lines
+    doubts = [replace(effect, deviation=Deviation.UNEXPECTED, doubt=Doubt.OVERLAP) for effect in on_new_lines]
+    return on_usual_lines + doubts
+
+
 def _is_new_line(difference: EffectDifference, analysis: Analysis) -> bool:
-    """A row that says "skipped" is no repeat of the row that says "started", although they share a table."""
-    if difference.deviation is Deviation.REPEATED and difference.kind.is_store and not analysis.evidence.failure:
-        return bool(analysis.list_effects_of(difference)) and not analysis.list_usual_effects_of(difference)
-    return difference.deviation is Deviation.UNEXPECTED
+    """Return whether a difference comes from a line that a single run never reaches."""
+    if difference.deviation is Deviation.UNEXPECTED:
+        return True
+    if analysis.evidence.failure:
+        return False
+    is_repeated_write = difference.deviation is Deviation.REPEATED and difference.kind.is_store
+    if not is_repeated_write:
+        return False
+    # A row that says "skipped" is no repeat of the row that says "started", although they share a table.
+    return bool(analysis.list_effects_of(difference)) and not analysis.list_usual_effects_of(difference)
+
+
+def _are_only_doubts(effects: Sequence[EffectDifference]) -> bool:
+    """Return whether some effects differ, and none is known to be missing or repeated."""
+    return bool(effects) and not any(effect.deviation.is_harm for effect in effects)
 
 
 def _list_harms(analysis: Analysis, effects: Sequence[EffectDifference]) -> Iterator[Harm]:
-    """Yield the harms, or else one doubt. Each is of the task that was held, whichever task has the effect."""
+    """Yield one harm for the missing effects and one for the repeated ones, or else one for the doubts.
+
+    Each blames the task that was held, whichever task has the effect.
+    """
     point = analysis.point
     for kind, deviation in ((HarmKind.LOST, Deviation.MISSING), (HarmKind.REPEATED, Deviation.REPEATED)):
         if group := [effect for effect in effects if effect.deviation is deviation]:
             case = overlaps.RACE.blame(*describe_differences(group))
             harm = Harm.blame(kind, point, case, mechanism=_explain_race(analysis, group))
             yield replace(harm, effects=tuple(group))
-    if effects and not any(effect.deviation.is_harm for effect in effects):
-        remedy = overlaps.JUDGE_NEW_EFFECT if all(effect.doubt is Doubt.OVERLAP for effect in effects) else None
+    if _are_only_doubts(effects):
+        remedy = None
         if not all(effect.kind.is_seen for effect in effects):
             remedy = overlaps.CHECK_UNSEEN_DATA
+        elif all(effect.doubt is Doubt.OVERLAP for effect in effects):
+            remedy = overlaps.JUDGE_NEW_EFFECT
         case = UNDECIDED.blame(*describe_differences(effects), remedy=remedy)
         yield Harm.blame(HarmKind.UNDECIDED, point, case, effects)
 
 
 def _explain_race(analysis: Analysis, effects: Sequence[EffectDifference]) -> Mechanism:
+    """Return the mechanism by which two runs at once lost or repeated some effects."""
     overlap = cast("Overlap", analysis.evidence.overlap)
-    if overlap.foreign_release:
+    if overlap.foreign_release:  # the run that was turned away deleted the other's lock
         return Mechanism.FOREIGN_RELEASE
-    if all(effect.deviation is Deviation.MISSING and effect.count and effect.kind.is_store for effect in effects):
+    if all(map(_is_partly_lost_write, effects)):
         return Mechanism.LOST_UPDATE
     if all(effect.deviation is Deviation.REPEATED and analysis.is_payment(effect) for effect in effects):
-        return Mechanism.CALL_IN_DOUBT  # a claim would lose the payment in a crash
-    if overlap.guard:
+        return Mechanism.CALL_IN_DOUBT  # it needs an idempotency key, since a claim would lose the payment in a crash
+    if overlap.guard:  # both runs found the lock free, and then both took it
         return Mechanism.RACY_LOCK
-    only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)
-    has_one_effect = len({effect.target for effect in analysis.own_effects}) == 1
-    return Mechanism.REPEATED_ROW if only_adds_rows and has_one_effect else Mechanism.UNLOCKED_CHECK
+    only_adds_rows = all(effect.changed == (effect.target,) for effect in effects)  # it names a table, and no column
+    has_one_target = len({effect.target for effect in analysis.own_effects}) == 1
+    if only_adds_rows and has_one_target:  # a unique key is enough then
+        return Mechanism.REPEATED_ROW
+    return Mechanism.UNLOCKED_CHECK  # both runs read "not sent yet", and both sent
 
 
-def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: Analysis) -> bool:
-    effects = together.list_effects_of(difference)
-    if effects and all(effect.action is Action.CACHE for effect in effects):
+def _is_partly_lost_write(effect: EffectDifference) -> bool:
+    """Return whether a write took effect, but fewer times than it should have."""
+    is_missing_write = effect.deviation is Deviation.MISSING and effect.kind.is_store
+    return is_missing_write and effect.count != 0
+
+
+def _list_races(together: Analysis, sequence: Analysis) -> list[EffectDifference]:
+    """Return what went wrong only because the two runs overlapped, such as a second mail or a lost update."""
+    races = [difference for difference in together.differences if _needs_overlap(difference, together, sequence)]
+    if not races:
+        races = list(_list_lost_updates(together, sequence))
+    if any(race.deviation.is_harm for race in races):
+        return races
+    # Two runs that share a batch make each write as often as usual, and may still overwrite each other's total.
+    total = find_overwritten_total(together)
+    if total is None:
+        return races
+    other_doubts = [doubt for doubt in races if doubt.where != total.where]
+    return [total, *other_doubts]
+
+
+def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: Analysis) -> bool:  # noqa: PLR0911 - one per rule
+    """Return whether a difference is due to the overlap: two runs in sequence lack it, or have less of it."""
+    at_once = together.list_effects_of(difference)
+    only_fills_cache = {effect.action for effect in at_once} == {Action.CACHE}
+    if only_fills_cache:
         return False
-    twins = _list_twins(difference, sequence)
-    if not twins or not set(difference.changed) <= {name for twin in twins for name in twin.changed}:
+    counterparts = _list_counterparts(difference, sequence)
+    if not counterparts:
         return True
+    columns_in_sequence = {name for counterpart in counterparts for name in counterpart.changed}
+    if not columns_in_sequence.issuperset(difference.changed):
+        return True
+
+    # The line differs in sequence too, so compare how much.
     in_sequence = sequence.list_effects_of(difference)
     if difference.deviation is Deviation.MISSING:
-        return len(effects) < len(in_sequence)
+        return len(at_once) < len(in_sequence)
     # A tick takes ten rows at a time. Two in sequence send twenty mails, and two at once send ten mails twice.
-    if (
-        difference.kind.is_seen
-        and _has_copies(effects)
-        and not _has_copies(in_sequence)
-        and not difference.kind.is_store
-    ):
+    is_message = difference.kind.is_seen and not difference.kind.is_store
+    has_copies_only_at_once = _has_copies(at_once) and not _has_copies(in_sequence)
+    if is_message and has_copies_only_at_once:
         return True
     is_in_every_run = len(in_sequence) >= 2 * len(sequence.list_usual_effects_of(difference))
-    return len(effects) > len(in_sequence) and not is_in_every_run
+    if is_in_every_run:  # a task that always sends has no race
+        return False
+    return len(at_once) > len(in_sequence)
 
 
 def _list_shared_blind_spots(together: Analysis, one_run: Observation) -> list[EffectDifference]:
-    """Two runs use psycopg directly. They do so in sequence too, but nothing shows that they leave the same data."""
+    """Return the unseen effects that more runs had in the overlap than without it.
+
+    Both runs use psycopg directly. They do so in sequence too, but nothing shows that they leave the same data.
+    """
 
     def count_runs(unseen: EffectDifference, observation: Observation) -> int:
         own = [record for record in observation.operations if record.name == unseen.task]
@@ -171,23 +228,30 @@ def _list_shared_blind_spots(together: Analysis, one_run: Observation) -> list[E
 
 
 def _list_lost_updates(together: Analysis, sequence: Analysis) -> Iterator[EffectDifference]:
-    """Each run reads a counter, and stores one more. In sequence it grows by two, and at once by only one."""
+    """Yield a missing effect for each write that adds up in sequence, but not at once.
+
+    Each run reads a counter, and stores one more. In sequence it grows by two, and at once by only one.
+    """
     for repeat in sequence.select(Deviation.REPEATED):
-        writes = together.list_effects_of(repeat)
+        at_once = together.list_effects_of(repeat)
         in_sequence = sequence.list_effects_of(repeat)
-        have_both_written = len(writes) == len(in_sequence) and _has_copies(in_sequence)
-        is_overwrite = repeat.kind.is_store and all(write.action is Action.SET for write in writes)
-        twins = _list_twins(repeat, together)
-        lost_columns = set(repeat.changed).difference(*(twin.changed for twin in twins))
-        if have_both_written and is_overwrite and (lost_columns or not twins):
-            changed = tuple(sorted(lost_columns))
-            yield replace(
-                repeat, deviation=Deviation.MISSING, count=repeat.expected, expected=repeat.count, changed=changed
-            )
+        have_both_written = len(at_once) == len(in_sequence) and _has_copies(in_sequence)
+        is_overwrite = repeat.kind.is_store and all(write.action is Action.SET for write in at_once)
+        if not (have_both_written and is_overwrite):
+            continue
+        counterparts = _list_counterparts(repeat, together)
+        columns_at_once = {name for counterpart in counterparts for name in counterpart.changed}
+        lost_columns = tuple(sorted(set(repeat.changed) - columns_at_once))
+        if counterparts and not lost_columns:  # it added up at once too
+            continue
+        # The counts swap: the result of two runs was due, and that of one run is there.
+        yield replace(
+            repeat, deviation=Deviation.MISSING, count=repeat.expected, expected=repeat.count, changed=lost_columns
+        )
 
 
-def _list_twins(difference: EffectDifference, analysis: Analysis) -> list[EffectDifference]:
-    """Return the same line's differences in another request. A doubt there stands for anything but a loss."""
+def _list_counterparts(difference: EffectDifference, analysis: Analysis) -> list[EffectDifference]:
+    """Return the same line's differences in another request. A loss matches only a loss; the rest match each other."""
 
     def locate(effect: EffectDifference) -> tuple[object, ...]:
         return effect.task, effect.kind, effect.where, effect.caller, effect.deviation is Deviation.MISSING
@@ -195,59 +259,11 @@ def _list_twins(difference: EffectDifference, analysis: Analysis) -> list[Effect
     return [other for other in analysis.differences if locate(other) == locate(difference)]
 
 
+def _repeats_any_item(analysis: Analysis) -> bool:
+    """Return whether some mail, call or write happened twice. Two batches send more than one, yet nothing twice."""
+    return any(_has_copies(analysis.list_effects_of(repeat)) for repeat in analysis.select(Deviation.REPEATED))
+
+
 def _has_copies(effects: Sequence[Effect]) -> bool:
+    """Return whether two effects have the same item, such as a row, a key, or a mail's recipients and subject."""
     return len({effect.item for effect in effects}) < len(effects)
-
-
-def _order_commits(operations: Sequence[Operation], released_at: int) -> list[Operation]:
-    """Put the first commit after the hold before the write that waited for it, which may be recorded sooner."""
-    ordered = list(operations)
-    starts: dict[tuple[str, int], int] = {}
-    for position, operation in enumerate(operations[released_at:], start=released_at):
-        key = (operation.process, operation.number)
-        if key in starts:
-            ordered.insert(starts[key] + 1, ordered.pop(position))
-            break
-        if not (starts or operation.has_ended) and operation.effects[0].kind is EffectKind.SQL:
-            starts[key] = position
-    return ordered
-
-
-def _refresh_rows(operations: Sequence[Operation]) -> Iterator[Operation]:
-    """The agent reads a row before a write that may then wait for a lock. Give it the row that it really found."""
-    rows: dict[str, tuple[str, Mapping[str, Value]]] = {}  # the run that last wrote each, and the values that it left
-
-    def refresh(change: RowChange, effect: Effect, run: str) -> RowChange:
-        writer, values = rows.pop(change.row, (run, {}))
-        if writer != run:
-            change = _rebase_change(change, effect, values)
-        if change.after is not None:
-            rows[change.row] = (run, {**(change.before or {}), **change.after})
-        return change
-
-    for operation in operations:
-        effects = []
-        for effect in operation.effects:
-            if operation.has_ended and effect.changes:
-                effects.append(effect._replace(changes=[refresh(row, effect, operation.run) for row in effect.changes]))
-            else:
-                effects.append(effect)
-        yield operation._replace(effects=effects)
-
-
-def _rebase_change(change: RowChange, effect: Effect, found: Mapping[str, Value]) -> RowChange:
-    def differs(column: str, value: Value) -> bool:
-        return compare_values(found.get(column, value), value) is Likeness.DIFFERENT
-
-    if change.before is None:  # an upsert that did not see the other run's row
-        is_stale = effect.action is not Action.ADD or bool(effect.values)
-    else:
-        is_stale = any(differs(column, value) for column, value in change.before.items())
-    if not is_stale or change.after is None:
-        return change
-    assigned = {field.partition(" ")[2] for field in effect.values if change.table == effect.target}
-    written = {column: value for column, value in (change.before or {}).items() if column in assigned}
-    written.update(change.after)
-    after = {column: value for column, value in written.items() if differs(column, value)}
-    steps = {column: step for column, step in change.steps.items() if step in (OWN_VALUE, QUERIED)}
-    return change._replace(before=found, after=after, steps=steps)

@@ -1,7 +1,11 @@
-"""Read the harms that a row stores, and decide which doubts remain beside an accepted or a low harm."""
+"""Read the harms that a row stores, and decide which doubts remain beside an accepted or a low harm.
+
+A *row* is one trial's stored verdict, from `verdict.make_row`. The diagnosis calls these functions afterwards, when
+it applies `[[accept]]` and `--severity`. A row shows only its worst result, so excusing that must not hide the rest.
+"""
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
@@ -24,7 +28,8 @@ from experimento.proof.model.steps import CrashStep
 
 def list_row_harms(row: CrashRow, request_effects: Sequence[RequestEffect]) -> list[Harm]:
     """Return the harms of a row that are not accepted, each with that row and the effect at which its fault came."""
-    if all("effects" in document for document in row.diagnoses):
+    has_current_format = all("effects" in document for document in row.diagnoses)
+    if has_current_format:
         harms = [Harm.from_document(document, row) for document in row.diagnoses]
     else:
         harms = _migrate_findings(row)
@@ -33,22 +38,26 @@ def list_row_harms(row: CrashRow, request_effects: Sequence[RequestEffect]) -> l
 
 
 def add_error_doubt(row: CrashRow) -> CrashRow:
-    """Give a finding to an error whose effects leave it undecided, so that it has a number and can be accepted."""
-    if not (row.error and row.is_undecided) or any(
-        HarmKind.of(finding) is HarmKind.UNDECIDED for finding in row.findings
-    ):
+    """Return the row of an undecided error with a finding for that doubt, so that the user can accept it."""
+    if not (row.error and row.is_undecided):
+        return row
+    has_finding_already = any(HarmKind.of(finding) is HarmKind.UNDECIDED for finding in row.findings)
+    if has_finding_already:
         return row
     doubt = _make_doubt(row, Fact.of("error_undecided", why=row.why), row.effects)
     return replace(row, diagnoses=(*row.diagnoses, doubt.to_document(row.effects)))
 
 
 def add_doubt_beside_low_harm(row: CrashRow) -> CrashRow:
-    """With `--severity high`, a low harm fails as little as an accepted one, so it must not hide a high doubt."""
+    """Return the row with a finding for its unexplained effects, if those may be high and all its harms are low.
+
+    With `--severity high`, a low harm passes as an accepted one does, so it must not hide a high doubt.
+    """
     harms = list_row_harms(row, ())
-    if (
-        not (harms and all(harm.severity is Severity.LOW for harm in harms))
-        or row.doubt_rating.severity is Severity.LOW
-    ):
+    has_only_low_harms = {harm.severity for harm in harms} == {Severity.LOW}
+    if not has_only_low_harms:
+        return row
+    if row.doubt_rating.severity is Severity.LOW:
         return row
     doubts = list_hidden_doubts(row, harms, accepted=harms, fact="beside_low")
     return replace(row, diagnoses=(*row.diagnoses, *(doubt.to_document(row.effects) for doubt in doubts)))
@@ -57,42 +66,100 @@ def add_doubt_beside_low_harm(row: CrashRow) -> CrashRow:
 def list_hidden_doubts(
     row: CrashRow, harms: Sequence[Harm], accepted: Sequence[Harm], fact: str = "beside_accepted"
 ) -> list[Harm]:
-    """Keep an accepted row undecided if it also has unexplained effects."""
-    lost_tasks = {harm.task for harm in accepted if harm.is_loss}
-    explaining = [harm for harm in harms if harm.is_crash_outcome or harm in accepted]
-    explained = {(effect.kind, effect.target) for harm in explaining for effect in harm.effects}
+    """Return one undecided harm for the effects and tasks that a row's harms do not explain, or an empty list.
 
-    has_given_up = row.point.is_permanent or bool(row.error and row.error.failure)
-    has_content_finding = not row.error or any(harm.cause is Diagnosis.OTHER_CONTENT for harm in harms)
-
-    def is_open(effect: EffectDifference) -> bool:
-        if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
-            return False  # work that gives up omits effects, and its handler may add some
-        if effect.deviation.is_harm:
-            return (effect.kind, effect.target) not in explained
-        if effect.deviation is Deviation.ALTERED and has_content_finding:
-            return False
-        return not row.is_counted and not (effect.deviation is Deviation.UNSEEN and effect.task in lost_tasks)
-
-    unsure = {CrashOutcome.UNKNOWN}
-    if not (row.is_counted or row.is_compared):
-        unsure.add(CrashOutcome.RAN_TWICE)
-    doubts = [effect for effect in row.effects if is_open(effect)]
-    subjects = [f"{effect.kind} {effect.target}" for effect in doubts]
-    subjects += [task for task, outcome in row.others.items() if outcome in unsure]
-    is_optional = row.point.may_stay_undecided or (row.point.is_supplementary and not row.needs_result)
-    if not subjects or is_optional:
+    A retry charges twice, and also runs `convert` twice. Accepting the charge does not explain `convert`.
+    """
+    if _may_stay_undecided(row):
         return []
-    evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(subjects)))
+    known = _KnownHarms(harms, accepted)
+    doubts = [effect for effect in row.effects if not _is_explained(effect, row, known)]
+    names = [f"{effect.kind} {effect.target}" for effect in doubts] + _list_undecided_tasks(row)
+    if not names:
+        return []
+
     # The row's rating may be that of a repeated payment, which does not make a doubtful child process one.
-    is_payment_explained = any(harm.is_repeat and harm.rating.damage is Damage.PAYMENT for harm in explaining)
-    if is_payment_explained and doubts and all(effect.kind is not EffectKind.HTTP for effect in doubts):
+    may_doubt_be_payment = not doubts or any(effect.kind is EffectKind.HTTP for effect in doubts)
+    if known.has_repeated_payment and not may_doubt_be_payment:
         row = replace(row, doubt_rating=row.doubt_rating._replace(damage=Damage.UNKNOWN))
+    evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(names)))
     return [_make_doubt(row, evidence, doubts)]
 
 
+@dataclass(frozen=True, slots=True)
+class _KnownHarms:
+    """The harms that a row already has, and those of them that the user accepts."""
+
+    harms: Sequence[Harm]
+    accepted: Sequence[Harm]
+
+    def lists(self, effect: EffectDifference) -> bool:
+        """Return whether some harm accounts for an effect of this kind and target."""
+        listed = {(known.kind, known.target) for harm in self._explaining for known in harm.effects}
+        return (effect.kind, effect.target) in listed
+
+    @property
+    def accepted_lost_tasks(self) -> set[str]:
+        return {harm.task for harm in self.accepted if harm.is_loss}
+
+    @property
+    def has_other_content(self) -> bool:
+        return any(harm.cause is Diagnosis.OTHER_CONTENT for harm in self.harms)
+
+    @property
+    def has_repeated_payment(self) -> bool:
+        return any(harm.is_repeat and harm.rating.damage is Damage.PAYMENT for harm in self._explaining)
+
+    @property
+    def _explaining(self) -> list[Harm]:
+        """The harms that account for their effects: the fault's own outcomes, and any that is accepted."""
+        return [harm for harm in self.harms if harm.is_crash_outcome or harm in self.accepted]
+
+
+def _is_explained(effect: EffectDifference, row: CrashRow, known: _KnownHarms) -> bool:
+    """Return whether a difference needs no finding of its own."""
+    # A task that gives up skips its remaining effects, and its error handler may add others.
+    has_failed = row.error and row.error.failure
+    has_given_up = has_failed or row.point.is_permanent
+    if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
+        return True
+
+    if effect.deviation.is_harm:  # it is missing or repeated, so some harm has to list it
+        return known.lists(effect)
+
+    if row.is_counted:  # the agent or a witness counted the effects, which settles the remaining doubts
+        return True
+    if effect.deviation is Deviation.ALTERED:
+        # After a crash, other content always gets its own finding. After an error, it may not.
+        return not row.error or known.has_other_content
+    if effect.deviation is Deviation.UNSEEN:  # accepting a task's loss accepts whatever it would have done
+        return effect.task in known.accepted_lost_tasks
+    return False
+
+
+def _may_stay_undecided(row: CrashRow) -> bool:
+    """Return whether a row's doubts need no finding, because earlier releases did not make its trial.
+
+    An experiment file that passed then must still pass. Such an error, like a hang-up, is called *supplementary*.
+    """
+    if row.point.may_stay_undecided:  # one of the newer overlaps
+        return True
+    return row.point.is_supplementary and not row.needs_result
+
+
+def _list_undecided_tasks(row: CrashRow) -> list[str]:
+    """Return the other tasks that the fault hit, and whose end is unknown or whose second run nothing checked."""
+    undecided = {CrashOutcome.UNKNOWN}
+    if not (row.is_counted or row.is_compared):
+        undecided.add(CrashOutcome.RAN_TWICE)
+    return [task for task, outcome in row.others.items() if outcome in undecided]
+
+
 def drop_isolation_doubts(row: CrashRow) -> CrashRow:
-    """Release 1.5 read rows under SERIALIZABLE. A file that passed then must not become inconclusive without them."""
+    """Return the row without the doubts that exist only because the agent cannot read rows under SERIALIZABLE.
+
+    Release 1.5 did read them, and an experiment file that passed then must not become inconclusive.
+    """
 
     def is_isolation_doubt(harm: Harm) -> bool:
         doubts = {effect.doubt for effect in harm.effects if not effect.deviation.is_harm}
@@ -110,18 +177,27 @@ def drop_isolation_doubts(row: CrashRow) -> CrashRow:
 
 
 def drop_lone_abandoned_lock(row: CrashRow) -> CrashRow:
-    """Release 1.5 did not look for a dropped task's lock. A file that accepted that task's loss must still pass."""
+    """Return the row without findings, if all that remains is the lock that a dropped task left. A tick keeps its own.
+
+    Release 1.5 did not look for that lock, so an experiment file that accepted the task's loss must still pass.
+    """
     causes = {finding.diagnosis for finding in row.findings}
-    return replace(row, diagnoses=()) if causes == {Diagnosis.STALE_LOCK} and not row.next_tick else row
+    if causes == {Diagnosis.STALE_LOCK} and not row.next_tick:
+        return replace(row, diagnoses=())
+    return row
 
 
 def has_unknown_task(row: CrashRow) -> bool:
     """Return whether a trial did not show how some task ended. More than an effect is then in doubt."""
-    is_own_unknown = row.outcome is CrashOutcome.UNKNOWN and bool(row.why) and not row.error
-    return is_own_unknown or CrashOutcome.UNKNOWN in row.others.values()
+    if CrashOutcome.UNKNOWN in row.others.values():
+        return True
+    if row.error:  # an error has a result only if all its tasks ended
+        return False
+    return row.outcome is CrashOutcome.UNKNOWN and bool(row.why)  # `why` is empty if only effects are in doubt
 
 
 def _make_doubt(row: CrashRow, evidence: Fact, effects: Sequence[EffectDifference]) -> Harm:
+    """Return an undecided harm. The user can check doubtful effects by hand, but an unknown end needs more evidence."""
     remedy = CHECK_BY_HAND if effects and not has_unknown_task(row) else GATHER_EVIDENCE
     doubt = Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence, remedy=remedy), effects)
     return replace(doubt, rating=row.doubt_rating)
@@ -149,6 +225,7 @@ def _migrate_findings(row: CrashRow) -> list[Harm]:
 
 
 def _guess_effects(harm: Harm, effects: Sequence[EffectDifference]) -> list[EffectDifference]:
+    """Return those of an old row's differences that one of its harms is probably about. A loss gets none here."""
     if harm.cause is Diagnosis.OTHER_CONTENT:
         return [effect for effect in effects if effect.deviation is Deviation.ALTERED]
     if harm.kind is HarmKind.UNDECIDED:
@@ -158,6 +235,7 @@ def _guess_effects(harm: Harm, effects: Sequence[EffectDifference]) -> list[Effe
     repeats = [effect for effect in effects if effect.deviation is Deviation.REPEATED and effect.task == harm.task]
     if not harm.is_error:
         return repeats
+    # After an error, each repeat has its own finding, whose evidence may name it.
     facts = [fact.values for fact in harm.finding.evidence if fact.code == "effect_repeated"]
     named = {(fact.get("kind"), fact.get("target")) for fact in facts}
     return [effect for effect in repeats if (effect.kind.value, effect.target) in named] or repeats
