@@ -3,7 +3,7 @@
 - Find: `find` turns `[[process]]` tables into instances, with `pids`. `services` selects those that are not workers.
 - Stop: `instance` defines the ways to end one. `local` implements them with signals, and `container` with commands.
   `spared` deals with a table that names the user's terminal, which never gets a signal.
-- Restart: `restart_plan` and `redis_restart` prepare a start, and `restarter` carries it out.
+- Restart: `restart_plan` and `redis_restart` prepare a start, `restarter` carries it out, and `startup` waits for it.
 - Describe: for `init`, `describe` turns a process of this `machine` into a table, with `ancestors`, `titles`,
   `command_line` and `paths`.
 """

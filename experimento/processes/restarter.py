@@ -3,37 +3,28 @@
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import IO, NamedTuple
+from typing import IO
 
 from celery_accounting.settings import EFFECTS_VARIABLE, PAUSES_VARIABLE
-from comun.config.durations import spoken
-from comun.errors import StoreUnavailable, SuiteError
+from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.shell import start_command
 from experimento.journal.worker_records import read_workers
-from experimento.journal.workers import Worker
 from experimento.processes.find import describe_shared_container, find_instances, require_instance
-from experimento.processes.instance import BROKER, Instance, is_broker_up, list_workers
+from experimento.processes.instance import BROKER, Instance, list_workers
 from experimento.processes.restart_plan import Restart, plan_restart
-from experimento.processes.services import RELAY_PROCESS, is_serving
 from experimento.processes.start_output import StartOutput, find_logs
+from experimento.processes.startup import START_MARGIN, SURVIVAL, Launch, Startup, describe_exit, describe_failure
 from experimento.processes.waiting import READY, wait_until
-from experimento.supervision import redis_settings, rollback
-from experimento.system.commands import quote_last_line, read_output
+from experimento.supervision import rollback
 from experimento.system.reading import System
 
-_START_MARGIN = 5  # times the slowest start, since a proof keeps the machine busy
 _LATE_ACKNOWLEDGEMENT = 2.5  # seconds; older green pools send one up to 2 s late, and not at all when they stop
-_SURVIVAL = 5.0  # seconds for which a process that has failed once must stay up to count as started
-_SETTINGS = (  # of a worker or its tasks' defaults, on which a crash's outcome depends
-    *("broker_url", "broker_options", "visibility_timeout", "confirm_publish", "result_backend_url"),
-    *("pool", "prefetch_multiplier", "acks_late", "reject_on_worker_lost", "time_limit", "soft_time_limit"),
-)
 
 
 class RedisChanged(SuiteError):
@@ -52,20 +43,6 @@ class _StartFailed(SuiteError):
         self.names = names
 
 
-class _Launch(NamedTuple):
-    """An instance that is starting."""
-
-    restart: Restart
-    command: subprocess.Popen[bytes] | None  # None: a supervisor starts it
-    errors: IO[bytes] | None  # of an engine's client. A worker would write to it as long as it lives
-    output: StartOutput | None = None  # a container has none: its error is in its engine's logs
-
-    @property
-    def name(self) -> str:
-        """The name of its `[[process]]`."""
-        return self.restart.instance.process.name
-
-
 class Restarter:
     """Ends instances and starts them again, by default with pauses. `restore` turns those pauses off."""
 
@@ -77,12 +54,12 @@ class Restarter:
         self._has_own_pauses: dict[str, bool] = {}  # whether each `[[process]]` had pauses before any restart here
         self._slowest_start = 0.0  # seconds
         self._down: dict[str, Restart] = {}  # the instances that are ended or about to be, by key
-        self._starting: list[_Launch] = []
+        self._starting: list[Launch] = []
         self._old_workers: set[str] = set()  # the keys that were recorded before an instance went down
         self._pausable_workers: set[str] = set()  # the keys of the workers that got the pause variable here
         self._pausable_services: set[str] = set()  # the names of the other processes that got it
-        self._service_launches: dict[str, _Launch] = {}  # the latest of each of those
-        self._worker_launches: dict[str, _Launch] = {}  # the latest of each local worker, until it is ended here
+        self._service_launches: dict[str, Launch] = {}  # the latest of each of those
+        self._worker_launches: dict[str, Launch] = {}  # the latest of each local worker, until it is ended here
         self._has_worker_exited = False  # by itself, after a start here
         self._logs: dict[str, list[Path]] = {}  # of each `[[process]]`, when it was first ended
         self._tried_with_pauses: set[str] = set()  # the processes that got the pause variable, or were killed
@@ -199,7 +176,7 @@ class Restarter:
             if self._first_outputs.pop(launch.name, None):
                 self._has_worker_exited = True
                 self._abandon([launch])
-                raise SuiteError(_describe_exit(launch))
+                raise SuiteError(describe_exit(launch))
 
     def check_first_starts(self) -> None:
         """Raise SuiteError if a process has ended since it got the recorder. It may fail after it seemed ready."""
@@ -209,7 +186,7 @@ class Restarter:
             if name in self._first_outputs:
                 self._abandon([launch])
                 self._retry_without_recorder([name])
-                raise SuiteError(_describe_failure(launch))
+                raise SuiteError(describe_failure(launch))
         self._first_outputs.clear()
 
     def restore(self) -> None:
@@ -224,12 +201,12 @@ class Restarter:
 
     def _warn_of_ended_workers(self) -> None:
         if self._has_worker_exited:  # it may do so again
-            wait_until(lambda: bool(self._list_ended_workers()), _SURVIVAL)
+            wait_until(lambda: bool(self._list_ended_workers()), SURVIVAL)
         for launch in self._list_ended_workers():
-            self.start_failures[launch.name] = _describe_exit(launch)
-            self._warn(_describe_exit(launch))
+            self.start_failures[launch.name] = describe_exit(launch)
+            self._warn(describe_exit(launch))
 
-    def _list_ended_workers(self) -> list[_Launch]:
+    def _list_ended_workers(self) -> list[Launch]:
         """Return the launches of the workers that started here, and then ended by themselves."""
         launches = self._worker_launches.items()
         return [launch for name, launch in launches if not list_workers(find_instances(self._system, name))]
@@ -249,7 +226,7 @@ class Restarter:
         for name in self._undo_steps:  # a worker that ended by itself has left its record
             rollback.forget(self._history, name)
 
-    def _list_ended_services(self) -> list[_Launch]:
+    def _list_ended_services(self) -> list[Launch]:
         """Return the launches of the services that got the pause variable here, and then ended by themselves."""
         down_names = {restart.instance.process.name for restart in self._down.values()}
         names = sorted(self._pausable_services - down_names)
@@ -265,7 +242,7 @@ class Restarter:
         if not errors:
             return
         self.start_all(can_pause=False)
-        if wait_until(lambda: not all(find_instances(self._system, name) for name in errors), _SURVIVAL):
+        if wait_until(lambda: not all(find_instances(self._system, name) for name in errors), SURVIVAL):
             return
         raise RecorderBreaksStart(_describe_recorder_failure(errors))
 
@@ -307,10 +284,10 @@ class Restarter:
             for restart in restarts:
                 rollback.forget(self._history, _name_record(restart.instance))
 
-    def _launch(self, restart: Restart, errors: IO[bytes] | None, *, can_pause: bool) -> _Launch:
+    def _launch(self, restart: Restart, errors: IO[bytes] | None, *, can_pause: bool) -> Launch:
         """Run an instance's `start` command in the background, if it has one."""
         if not restart.command:
-            return _Launch(restart, command=None, errors=errors)
+            return Launch(restart, command=None, errors=errors)
         for path in restart.stale_files:
             path.unlink(missing_ok=True)
         environment = dict(restart.environment)
@@ -326,7 +303,7 @@ class Restarter:
             self._tried_with_pauses.add(name)
             self._first_outputs[name] = output
         command = start_command(restart.command, self._system.folder, detached=True, env=environment, **streams)
-        launch = _Launch(restart, command, errors, None if errors else output)
+        launch = Launch(restart, command, errors, None if errors else output)
         if restart.instance.workers and not errors:
             self._worker_launches[name] = launch
         if gains_pauses and not restart.instance.workers:
@@ -343,7 +320,7 @@ class Restarter:
             return False
         return not any(worker.can_pause for worker in instance.workers)
 
-    def _update_undo_record(self, launch: _Launch, *, can_pause: bool) -> None:
+    def _update_undo_record(self, launch: Launch, *, can_pause: bool) -> None:
         """Make the undo record also end a command that was launched with pauses. Any other launch needs no undo."""
         name = _name_record(launch.restart.instance)
         steps = self._undo_steps.get(name)
@@ -357,8 +334,8 @@ class Restarter:
         """Wait for the instances that are starting. Raises SuiteError if one fails or takes too long."""
         if not self._starting:
             return
-        startup = _Startup(self._system, self._starting, self._old_workers)
-        default_timeout = max(READY, _START_MARGIN * self._slowest_start)
+        startup = Startup(self._system, self._starting, self._old_workers)
+        default_timeout = max(READY, START_MARGIN * self._slowest_start)
         # If a process fails again, keep its first reason: only a start with pauses has its output captured.
         failures = {name: self.start_failures.get(name, why) for name, why in startup.wait(default_timeout).items()}
         for launch in self._starting:
@@ -381,130 +358,13 @@ class Restarter:
                 _("Redis volvió con otro valor de «appendonly», que se ha repuesto: corrija su arranque.")
             )
 
-    def _abandon(self, launches: Sequence[_Launch]) -> None:
+    def _abandon(self, launches: Sequence[Launch]) -> None:
         """Kill these starts, and leave them to `restore`. A worker that came up later would keep its pauses."""
         for launch in launches:
             if launch.command:
                 instance = launch.restart.instance
                 instance.abandon_start(launch.command)
                 self._down[instance.key] = launch.restart
-
-
-class _Startup:
-    """Watches the instances that start together: either the broker, or workers and services."""
-
-    def __init__(self, system: System, launches: Sequence[_Launch], old_workers: Collection[str]) -> None:
-        self._system = system
-        self._old_workers = old_workers
-        self._instances = [launch.restart.instance for launch in launches]
-        self._replaced_workers = list_workers(self._instances)
-        self.launches = launches
-        self.restored_redis_settings: set[str] = set()
-
-    @property
-    def needed_pause_variable(self) -> bool:
-        """Whether the suite started an instance whose own environment lacks the pause variable."""
-        environments = [launch.restart.environment for launch in self.launches if launch.command]
-        return any(PAUSES_VARIABLE not in environment for environment in environments)
-
-    def wait(self, default_timeout: float) -> dict[str, str]:
-        """Wait until the instances are ready. Return why some are not, by the name of their `[[process]]`."""
-        timeout = max(instance.process.start_timeout or default_timeout for instance in self._instances)
-        began = time.monotonic()
-        is_in_time = wait_until(lambda: bool(self._list_failures()) or self._is_ready(), timeout)
-        if not self._list_failures():
-            if is_in_time:
-                return {}
-            late_launches = [launch for launch in self.launches if not self._has_started(launch.restart.instance)]
-            return {launch.name: _describe_delay(launch, timeout) for launch in late_launches or self.launches[:1]}
-        if self._is_ready():
-            return {}
-        # One broken module ends every process that imports it. The slower ones must not pass for running.
-        wait_until(self._has_settled, min(timeout, _SURVIVAL + _START_MARGIN * (time.monotonic() - began)))
-        return {launch.name: _describe_failure(launch) for launch in self._list_failures()}
-
-    def _has_settled(self) -> bool:
-        failures = self._list_failures()
-        return all(launch in failures or self._has_started(launch.restart.instance) for launch in self.launches)
-
-    def list_failed_names(self) -> list[str]:
-        """Return the processes whose command failed, or else those that are not ready."""
-        instances = [launch.restart.instance for launch in self._list_failures()]
-        instances = instances or [instance for instance in self._instances if not self._has_started(instance)]
-        return [instance.process.name for instance in instances]
-
-    def _has_started(self, instance: Instance) -> bool:
-        name = instance.process.name
-        successors = find_instances(self._system, name)
-        if instance.workers:
-            return bool(list_workers(successors))
-        return bool(successors) and (name in (BROKER, RELAY_PROCESS) or is_serving(self._system))
-
-    def list_new_workers(self) -> list[Worker]:
-        """Return the workers that have replaced the ended ones so far."""
-        candidates = [
-            worker
-            for worker in read_workers(self._system.journals)
-            if worker.is_alive is not False and worker.key not in self._old_workers
-        ]
-        successors = {}
-        for instance in self._instances:
-            for worker in instance.select_successors(candidates):
-                successors[worker.key] = worker
-        return list(successors.values())
-
-    def list_changed_settings(self) -> set[str]:
-        """Return the settings in which a new worker differs from all the workers that were ended."""
-        if not self._replaced_workers:
-            return set()
-        new_workers = self.list_new_workers()
-        changed = set()
-        for name in _SETTINGS:
-            old_values = [_get_setting(worker, name) for worker in self._replaced_workers]
-            if any(_get_setting(worker, name) not in old_values for worker in new_workers):
-                changed.add(name)
-        return changed
-
-    def _list_failures(self) -> list[_Launch]:
-        """Return the launches whose command has exited with an error."""
-        return [launch for launch in self.launches if launch.command and launch.command.poll()]
-
-    def _is_ready(self) -> bool:
-        if self._instances[0].process.name == BROKER:
-            return self._restore_broker()
-        if self._replaced_workers and len(self.list_new_workers()) < len(self._replaced_workers):
-            return False
-        # Finding a service scans every process, which takes processor time from those that are starting.
-        services = [instance.process.name for instance in self._instances if not instance.workers]
-        if not all(find_instances(self._system, name) for name in services):
-            return False
-        return not services or is_serving(self._system)
-
-    def _restore_broker(self) -> bool:
-        """Try to put Redis's settings back, and return whether the broker answers."""
-        with suppress(StoreUnavailable):
-            for launch in self.launches:
-                if redis := launch.restart.redis:
-                    restored = redis_settings.restore_settings(redis.url, redis.settings)
-                    self.restored_redis_settings.update(restored)
-            return is_broker_up(self._system)
-        return False
-
-
-def _get_setting(worker: Worker, name: str) -> object:
-    owner = worker if hasattr(Worker, name) else worker.defaults
-    return getattr(owner, name)
-
-
-def _describe_failure(launch: _Launch) -> str:
-    """Report the exit code of a `start` command, with the last line of its errors if they were captured."""
-    name = launch.name
-    code = launch.command.returncode if launch.command else None
-    message = _("«start» de «{name}» terminó con el código {code}.", name=name, code=code)
-    if launch.errors is None or launch.errors.closed:
-        return _add_output(message, launch)
-    reason = quote_last_line(read_output(launch.errors))
-    return message.removesuffix(".") + reason if reason else message
 
 
 def _describe_recorder_failure(errors: Mapping[str, str]) -> str:
@@ -520,23 +380,6 @@ def _describe_recorder_failure(errors: Mapping[str, str]) -> str:
             sentences.append(_("Busque el error en sus registros."))
     advice = _("Para probar sin efectos, arranque la aplicación con {variable}=0.", variable=EFFECTS_VARIABLE)
     return " ".join([*sentences, advice])
-
-
-def _describe_delay(launch: _Launch, timeout: float) -> str:
-    message = _(
-        "«{name}» no volvió a arrancar en {time}. Si necesita más, ponga start_timeout en su [[process]].",
-        name=launch.name,
-        time=spoken(timeout),
-    )
-    return _add_output(message, launch)
-
-
-def _describe_exit(launch: _Launch) -> str:
-    return _add_output(_("«{name}» arrancó, y luego terminó por sí solo.", name=launch.name), launch)
-
-
-def _add_output(message: str, launch: _Launch) -> str:
-    return f"{message} {launch.output.describe()}" if launch.output else message
 
 
 def _name_record(instance: Instance) -> str:
