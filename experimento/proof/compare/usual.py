@@ -1,4 +1,12 @@
-"""What a request does without a fault, as its baselines show."""
+"""Describe what a request *usually* does, which is what it does without a fault.
+
+The follower records a few such requests, the *baselines*, and keeps them in a `UsualRequest`. The proof plans its
+faults from that, and compares each trial with its `reference`. It also shows flaws that need no fault, such as a call
+without a timeout.
+
+An *operation* is the record of the start or the end of some effects, such as a commit's writes. A *site* is the place
+of an effect in the code. *Copies* are tasks that one request publishes with the same name and arguments.
+"""
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,6 +33,7 @@ from experimento.proof.model.recording import (
     is_ignored,
     list_effects,
     list_publications,
+    list_row_changes,
 )
 
 
@@ -62,13 +71,10 @@ class Baseline:
     @property
     def late_sites(self) -> set[str]:
         """The sites of the web server's effects after its response."""
-        positions = self._locate_web_operations()
-        late = [
-            self.observation.operations[index]
-            for index in positions
-            if index >= self.observation.operations_before_response
-        ]
-        return {effect.site for effect in list_effects(late)}
+        response_position = self.observation.operations_before_response
+        late_positions = [position for position in self._locate_web_operations() if position >= response_position]
+        late_operations = [self.observation.operations[position] for position in late_positions]
+        return {effect.site for effect in list_effects(late_operations)}
 
     @property
     def web_sites(self) -> set[str]:
@@ -76,6 +82,7 @@ class Baseline:
 
     @property
     def recording(self) -> Recording:
+        """The completed effects of the request's view and tasks, in the form in which they are compared."""
         tasks = self.observation.own_tasks
         web_positions = set(self._locate_web_operations())
         effects = []
@@ -86,26 +93,29 @@ class Baseline:
         return Recording(effects, self.observation.count_started(tasks))
 
     def _locate_web_operations(self) -> Iterator[int]:
-        """Yield the positions of the request's web operations.
+        """Yield the positions of the web server's operations that belong to this request.
 
-        Once its first effect comes again after the response, the sites that it has had are another client's.
+        A view begins by inserting an order. If that insert comes again after the response, another client's request
+        has begun. From then on, an operation is ours only if it has a site that our request has not had yet.
         """
-        first_sites = self.early_sites[:1]
+        first_site = next(iter(self.early_sites), None)
         own_sites: set[str] = set()
         has_other_request = False
         for position, operation in enumerate(self.observation.operations):
             if not self._is_from_web(operation):
                 continue
             sites = {effect.site for effect in operation.effects}
-            if position >= self.observation.operations_before_response and not sites.isdisjoint(first_sites):
+            is_after_response = position >= self.observation.operations_before_response
+            if is_after_response and first_site in sites:
                 has_other_request = True
-            if has_other_request and sites <= own_sites:
+            if has_other_request and sites.issubset(own_sites):
                 continue
             if operation.has_ended:
                 own_sites |= sites
             yield position
 
     def _is_from_web(self, operation: Operation) -> bool:
+        """Return whether the web server made an operation, outside any task and at none of the `foreign_sites`."""
         if operation.task or operation.process not in self.web_processes:
             return False
         return not any(effect.site in self.foreign_sites for effect in operation.effects)
@@ -126,18 +136,20 @@ class UsualRequest:
     idle_tick: Baseline | None = None  # of a periodic task, without new work
     declared: Declarations = field(default_factory=Declarations)
 
+    @cached_property
+    def reference(self) -> Reference:
+        """The baselines' effects, with which each trial is compared."""
+        recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
+        return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
+
     @property
     def first_task(self) -> str:
+        """The name of the request's first task, or "" if it has none."""
         return next(iter(self.last.observation.own_tasks.values()), "")
 
     @property
     def last(self) -> Baseline:
         return self.baselines[-1]
-
-    @cached_property
-    def reference(self) -> Reference:
-        recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
-        return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
 
     @cached_property
     def equal_calls(self) -> dict[str, list[OwnedEffect]]:
@@ -164,17 +176,17 @@ class UsualRequest:
         return self.describe_effects(call for call in calls if call.effect.action is Action.ADD)
 
     def list_copies_of_first(self, task: str) -> list[str]:
-        """Return the ids of the last baseline's first task with a name and its copies, if each baseline has copies."""
+        """Return the ids of the first task with this name and of its copies, in the last baseline.
 
-        def list_copies(baseline: Baseline) -> list[str]:
-            publications = Publications(baseline.observation)
-            groups = publications.group_copies(task)
-            return next((copies for copies in groups if copies[0] == publications.list_tasks(task)[0]), [])
-
-        return list_copies(self.last) if all(map(list_copies, self.baselines)) else []
+        Two `post_save` receivers may both publish `confirm(7)`. The list is empty unless every baseline has copies.
+        """
+        if not all(_list_copies_of_first(baseline, task) for baseline in self.baselines):
+            return []
+        return _list_copies_of_first(self.last, task)
 
     @cached_property
     def patterns(self) -> Patterns:
+        """The traits of the usual work, by which a trial's effects are told from other requests'."""
         return Patterns(self.reference.recordings, is_prepared=self.needs_work)
 
     @cached_property
@@ -188,13 +200,19 @@ class UsualRequest:
 
     @cached_property
     def web_profile(self) -> WebProfile:
-        counts = Counter[str]()
-        for baseline in self.baselines:
-            counts |= Counter(baseline.web_sites)  # including the sites that changed nothing
-            counts |= Counter(effect.site for owner, effect in baseline.recording.effects if owner == WEB)
+        """How often a request has each site of the web server at most, and which sites always precede the response."""
+        highest_counts = Counter[str]()
+        for baseline in self.baselines:  # `|=` keeps the higher count
+            highest_counts |= Counter(baseline.web_sites)  # including the sites that changed nothing
+            highest_counts |= Counter(effect.site for owner, effect in baseline.recording.effects if owner == WEB)
+
         early_counts = [Counter(baseline.early_sites) for baseline in self.baselines]
-        early_sites = [site for site in early_counts[-1] if all(early[site] == counts[site] for early in early_counts)]
-        return WebProfile(counts, early_sites)
+
+        def is_always_early(site: str) -> bool:
+            return all(counts[site] == highest_counts[site] for counts in early_counts)
+
+        early_sites = [site for site in dict.fromkeys(self.last.early_sites) if is_always_early(site)]
+        return WebProfile(highest_counts, early_sites)
 
     @cached_property
     def bookkeeping(self) -> list[str]:
@@ -203,6 +221,7 @@ class UsualRequest:
 
     @cached_property
     def payments(self) -> set[str]:
+        """The names of the effects that count as payments, such as `http POST bank.test/charges`."""
         return find_payments(self.last.recording.effects, self.declared)
 
     def is_bookkeeping(self, kind: EffectKind, target: str) -> bool:
@@ -215,16 +234,17 @@ class UsualRequest:
 
     @property
     def has_guessed_sql(self) -> bool:
-        """Whether some of the request's SQL is known only from its statements."""
+        """Whether some of the request's SQL is known only from its statements, because the agent read no rows."""
         effects = [effect for _owner, effect in self.last.recording.effects if effect.kind is EffectKind.SQL]
         return any(effect.changes is None and effect.item for effect in effects)
 
     def collect_column_values(self) -> dict[tuple[str, str], Sequence[str]]:
         """Return the digests of the last value in each column of the rows that it writes, by table and column."""
         last_values: dict[tuple[str, str], Sequence[str]] = {}
-        for row in (row for _owner, effect in self.last.recording.effects for row in effect.changes or ()):
-            for values in filter(None, (row.before, row.after)):
-                last_values |= {(row.table, column): value for column, value in values.items()}
+        for row in list_row_changes(effect for _owner, effect in self.last.recording.effects):
+            for values in (row.before, row.after):
+                if values:  # an inserted row has no `before`, and a deleted row no `after`
+                    last_values |= {(row.table, column): value for column, value in values.items()}
         return last_values
 
     def list_effects(self) -> list[RequestEffect]:
@@ -258,22 +278,32 @@ class UsualRequest:
         return any(operation.uncommitted for operation in self.last.observation.operations)
 
     def find_idle_early_task(self, observation: Observation) -> str:
-        """Return the name of a task that was published before its commit and had none of its effects, or ""."""
-        early = list_publications(operation for operation in observation.operations if operation.uncommitted)
-        active_tasks = {
-            operation.name
-            for operation in observation.operations
-            if operation.has_ended and not all(effect.is_in_receiver for effect in operation.effects)
-        }
-        idle_tasks = {site.owner for site in self.reference.effects} - active_tasks
-        return next((effect.target for effect in early if effect.target in idle_tasks), "")
+        """Return the name of a task that was published before its commit and had none of its effects, or "".
+
+        `confirm` runs before its order is committed, finds no order, and returns without the usual mail.
+        """
+        active_tasks = set()
+        for operation in observation.operations:
+            is_by_signal_receiver = all(effect.is_in_receiver for effect in operation.effects)
+            if operation.has_ended and not is_by_signal_receiver:
+                active_tasks.add(operation.name)
+        usually_active = {site.owner for site in self.reference.effects}
+        idle_tasks = usually_active - active_tasks
+
+        before_commit = [operation for operation in observation.operations if operation.uncommitted]
+        for publication in list_publications(before_commit):
+            if publication.target in idle_tasks:
+                return publication.target
+        return ""
 
     def list_polling_tasks(self) -> list[str]:
         """Return the names of the tasks that publish themselves again even without an error."""
-        effects = [owned for recording in self.reference.recordings for owned in recording.effects]
-        return sorted(
-            {effect.target for owner, effect in effects if (effect.kind, effect.target) == (EffectKind.PUBLISH, owner)}
-        )
+        tasks = set()
+        for recording in self.reference.recordings:
+            for owner, effect in recording.effects:
+                if effect.kind is EffectKind.PUBLISH and effect.target == owner:
+                    tasks.add(effect.target)
+        return sorted(tasks)
 
     def list_hanging_calls(self) -> list[RequestEffect]:
         """Return the calls without a timeout, in tasks without a soft time limit."""
@@ -281,7 +311,8 @@ class UsualRequest:
         tasks = observation.own_tasks
         calls = []
         for operation in observation.calls:
-            if operation.task in tasks and not operation.has_ended:
+            is_start_record = not operation.has_ended
+            if is_start_record and operation.task in tasks:
                 calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
         return self.describe_effects(calls)
 
@@ -294,48 +325,66 @@ class UsualRequest:
         for owner in owners:
             for call in list_effects(self.last.list_calls(owner)):
                 name = name_effect(call.kind, call.target)
-                is_write = call.kind is EffectKind.HTTP and call.action in (Action.ADD, Action.SET)
-                if (is_write or call.kind is EffectKind.MAIL) and name not in done:
+                if _is_mail_or_http_write(call) and name not in done:
                     failing[name] = OwnedEffect(owner, call)
         calls = self.describe_effects(failing.values())
         return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
 
     def has_fixed_arguments(self, task: str) -> bool:
         """Return whether every request publishes a task with the same arguments, as with `send_queued_mail()`."""
-        first, *others = map(_list_arguments, self.reference.recordings)
-        return bool(others) and any(name == task for name, _arguments in first.intersection(*others))
+        publications = [_list_arguments(recording) for recording in self.reference.recordings]
+        if len(publications) < 2:  # one request cannot show that
+            return False
+        in_every_request = set.intersection(*publications)
+        return any(name == task for name, _arguments in in_every_request)
 
     def list_calls_with_fixed_key(self) -> list[RequestEffect]:
-        """Return the calls that have one idempotency key for different work. A service would do only the first.
+        """Return the calls that have one idempotency key for different work. A service would do only the first."""
+        effects = self.reference.recordings[-1].effects
+        contents_by_key = defaultdict(set)
+        for owned in effects:
+            contents_by_key[owned.site, owned.effect.item].add(tuple(owned.effect.content))  # `item` is a call's key
+        upload_targets = {effect.target for _owner, effect in effects if effect.is_new}
+
+        calls = []
+        for owned in effects:
+            effect = owned.effect
+            if not has_idempotency_key(effect):
+                continue
+            is_upload = effect.target.startswith("PUT ") or effect.target in upload_targets
+            if is_upload:  # its key is only its address
+                continue
+            # A loop may give the order's key to the call for each recipient.
+            is_reused_within_request = len(contents_by_key[owned.site, effect.item]) > 1
+            if is_reused_within_request or self._is_key_reused_across_requests(owned):
+                calls.append(owned)
+        return self.describe_effects(calls)
+
+    def _is_key_reused_across_requests(self, call: OwnedEffect) -> bool:
+        """Return whether a call of the last baseline has an idempotency key that the first one used for other work.
 
         Equal calls may rightly share a key, as when each order creates the same customer. Two orders' payments may not.
         """
         first = self.reference.recordings[0]
         last = self.reference.recordings[-1]
-        has_other_arguments = _list_arguments(first) != _list_arguments(last)
-        uploads = {effect.target for _owner, effect in last.effects if effect.is_new}
-        contents = defaultdict(set)
-        for owned in last.effects:
-            contents[owned.site, owned.effect.item].add(tuple(owned.effect.content))
-        calls = []
-        for owned in last.effects:
-            effect = owned.effect
-            if not has_idempotency_key(effect) or effect.target.startswith("PUT ") or effect.target in uploads:
-                continue
-            same_key = [other for other in first.select_site(owned.site) if other.item == effect.item]
-            is_other_payment = has_other_arguments and name_effect(effect.kind, effect.target) in self.payments
-            is_fixed = any(is_other_payment or other.content != effect.content for other in same_key)
-            if is_fixed or len(contents[owned.site, effect.item]) > 1:  # as when all recipients get the order's key
-                calls.append(owned)
-        return self.describe_effects(calls)
+        effect = call.effect
+        calls_with_same_key = [other for other in first.select_site(call.site) if other.item == effect.item]
+        if not calls_with_same_key:
+            return False
+        if any(other.content != effect.content for other in calls_with_same_key):
+            return True
+        is_payment = name_effect(effect.kind, effect.target) in self.payments
+        have_tasks_other_arguments = _list_arguments(first) != _list_arguments(last)
+        return is_payment and have_tasks_other_arguments
 
     @property
     def is_idle(self) -> bool:
         """Whether its tasks do no more than publish each other, apart from what signal receivers do."""
-        if not self.recorded_tasks.issuperset(self.runs):
+        if not self.recorded_tasks.issuperset(self.runs):  # an unrecorded task may do anything
             return False
-        calls = [call for task in self.runs for call in self.last.list_calls(task) if call.has_ended or call.is_read]
-        own_effects = [effect for effect in list_effects(calls) if not effect.is_in_receiver]
+        calls = [call for task in self.runs for call in self.last.list_calls(task)]
+        completed_calls = [call for call in calls if call.has_ended or call.is_read]  # a read has no end record
+        own_effects = [effect for effect in list_effects(completed_calls) if not effect.is_in_receiver]
         if self.needs_work:  # a tick takes its lock even if nothing is due
             locks = Claims(self.last.observation.list_tick_effects()).lock_operations
             own_effects = [effect for effect in own_effects if effect not in locks]
@@ -344,17 +393,37 @@ class UsualRequest:
 
     @property
     def lacks_work(self) -> bool:
-        return self.needs_work and self.is_idle and not self.has_witness
+        """Whether there is nothing to prove, as when a tick finds no due order and no witness could show its work."""
+        if self.has_witness:
+            return False
+        return self.needs_work and self.is_idle
 
     def is_web_effect(self, effect: Effect) -> bool:
         """Return whether the web server has this effect equally often in every request."""
         return effect.site in self.web_sites and self.reference.is_stable(WEB, effect.site)
 
     def drop_unrecorded_tasks(self, recording: Recording) -> Recording:
-        """Remove from a recording's counts the tasks whose workers record no effects."""
+        """Return a recording whose counts of runs leave out the tasks whose workers record no effects."""
         counts = {name: count for name, count in recording.tasks.items() if name in self.recorded_tasks}
         return recording._replace(tasks=counts)
 
 
 def _list_arguments(recording: Recording) -> set[tuple[str, str]]:
+    """Return the name of each task that a request published, paired with the digest of its arguments."""
     return {(effect.target, effect.item) for _owner, effect in recording.effects if effect.kind is EffectKind.PUBLISH}
+
+
+def _list_copies_of_first(baseline: Baseline, task: str) -> list[str]:
+    """Return the ids of a baseline's first task with this name and of its copies, or none if it has no copies."""
+    publications = Publications(baseline.observation)
+    for copies in publications.group_copies(task):
+        first_id = publications.list_tasks(task)[0]
+        if copies[0] == first_id:
+            return copies
+    return []
+
+
+def _is_mail_or_http_write(call: Effect) -> bool:
+    if call.kind is EffectKind.HTTP:
+        return call.action in (Action.ADD, Action.SET)
+    return call.kind is EffectKind.MAIL
