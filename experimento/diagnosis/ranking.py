@@ -320,7 +320,7 @@ def _rank_finding(finding: RankedFinding) -> tuple[int, ...]:
     missing_after_web_crash = len(finding.effects) if has_only_web_crashes else 0
     return (
         finding.is_outside_request,  # predictions for other tasks come last
-        *rank_rating(finding.rating, is_shown=finding.is_shown),  # high before low, shown before predicted
+        *rank_rating(finding.rating, is_shown=finding.is_shown),  # severity, evidence, occasion and damage
         bool(finding.risks),  # the code before a setting
         worst_kind,  # a loss before a delay
         rank_effects(finding.effects, finding.rating),  # a charge before a mail, and a mail before a row
@@ -342,7 +342,11 @@ def _list_cause_paths(harm: Harm) -> list[list[str]]:
 
 
 def _list_damage_paths(harm: Harm) -> list[list[str]]:
-    """Return the calls that were repeated or are in doubt, or else the call at which faulty code stopped."""
+    """Return the source lines that the report shows for what a harm did.
+
+    For a second charge or a doubt, that is the call itself. For lost work, it is the call at which the code stopped.
+    A loss that a setting causes has no line to show.
+    """
     if harm.is_repeat or harm.kind is HarmKind.UNDECIDED:
         return [list_lines(effect) for effect in harm.effects]
     is_code_to_blame = harm.is_in_code or harm.cause is Diagnosis.BREAKS_LATER_REQUESTS

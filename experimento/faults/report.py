@@ -1,8 +1,8 @@
 """Lay out the report of `faults run`: `faults.html`, `faults.md`, and what the terminal prints.
 
 `runner.py` injects each fault under a load, and returns a `FaultRun` with its verdict. This file decides nothing. It
-arranges the figures in a document, which `experimento/output/` renders. For why a fault is "Met", read
-`verdict_text.py`. `report_json.py` writes `faults.json`.
+arranges the figures in a document, which `experimento/output/` renders. `outcome.decide_exit` decides whether a fault
+is "Met", and `verdict_text.py` says why. `report_json.py` writes `faults.json`.
 """
 
 from collections.abc import Sequence

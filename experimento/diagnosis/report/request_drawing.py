@@ -148,7 +148,8 @@ def _fold_harmless(rows: Sequence[CrashRow]) -> Item:
 
 def _describe_crash(row: CrashRow) -> Item:
     """Return an item such as "lost · started · the worker dies", with its effects and "Cause: …" below it."""
-    row_without_effects = replace(row, effects=(), is_compared=row.is_only_in_records)  # they have their own lines
+    # The effects get their own lines. A compared row without any would read "only in Celery's records".
+    row_without_effects = replace(row, effects=(), is_compared=row.is_only_in_records)
     outcome = Styled(quote_outcome(format_outcome(row_without_effects)), bold=True)
     fault = _name_step(row)
     if row.point.trial.spec.is_kill:

@@ -407,6 +407,7 @@ class _Comparison:
         """Yield the unexplained changes of new sites. An addition to a target that is always written is a repeat.
 
         Only a second run calls `/refunds`: that is unexpected. It calls `/charges` from another line: that is a repeat.
+        A repeated publication is at most a doubt (see `_judge_surplus`).
         """
         for site, tally in self._new_tallies.items():
             if not self._has_unexplained_changes(site, tally):

@@ -82,7 +82,7 @@ def mentions_new_setback(effect: Effect, usual: Iterable[Effect]) -> bool:
     return SETBACK in _list_new_places(effect, usual)
 
 
-def has_other_parts(effect: Effect, usual: Sequence[Effect]) -> bool:
+def has_unusual_word(effect: Effect, usual: Sequence[Effect]) -> bool:
     """Return whether an effect mentions a failure, or has another word where the usual ones agree on one."""
     constant_places = {place for place, _word in set.intersection(*map(list_parts, usual))}
     return not _list_new_places(effect, usual).isdisjoint({FAILURE, *constant_places})

@@ -254,7 +254,7 @@ class _TableCounts:
 
 
 def _count_rows(rows: RequestRows, *, with_web: bool) -> dict[str, _TableCounts]:
-    """Return how many rows a request added and removed, by table.
+    """Return how many rows a request added and kept, and how many it removed, by table.
 
     Without `with_web`, the web server's writes are left out. An order that the view added then counts as an old row.
     """

@@ -17,7 +17,7 @@ from celery_accounting.effects.record import CALLBACK_RUN, Action, Effect, Effec
 from celery_accounting.event import Kind
 from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.proof.compare.claims import list_column_writes
-from experimento.proof.compare.content import has_other_parts, list_changed_fields, list_parts, mentions_new_failure
+from experimento.proof.compare.content import has_unusual_word, list_changed_fields, list_parts, mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows, RowHistory, Value
 from experimento.proof.judge.model import Analysis
@@ -147,7 +147,7 @@ class HandlerFinder:
             return mentions_new_failure(effect, usual)  # a message or a cache needs a word such as `failed`
         if is_own:
             return self._stores_other_value(effect, owned.site)
-        return has_other_parts(effect, usual)  # a later task stores another status than usual
+        return has_unusual_word(effect, usual)  # a later task stores another status than usual
 
     def _is_further_message(self, effect: Effect, site: Site) -> bool:
         """Return whether an effect that resembles a usual site's is a separate message, and not that site's work.
@@ -176,7 +176,7 @@ class HandlerFinder:
 
     def _stores_other_value(self, effect: Effect, site: Site) -> bool:
         """Return whether a write has a value in place of a constant, such as `failed` for `sent`. NULL says nothing."""
-        if has_other_parts(effect, self.usual_by_site[site]):
+        if has_unusual_word(effect, self.usual_by_site[site]):  # `failed`, or `bounced` where all say `sent`
             return True
         if not effect.changes:  # there are no rows to compare, as in Redis, so compare the values that it sent
             usual = [baseline.select_site(site) for baseline in self._analysis.baselines]

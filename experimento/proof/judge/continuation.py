@@ -66,9 +66,9 @@ class Continuation:
         if not self._has_task_given_up:
             return False
         handling = self.analysis.handling
-        is_recorded_without_claim = handling.records and not handling.has_claim
+        is_recorded_without_claim = handling.records and not handling.begins_with_claim
         if handling.is_marked_failed or is_recorded_without_claim:
-            return bool(handling.locks)  # `failed` stops the next run on purpose, but a forgotten lock does not
+            return bool(handling.held_claims)  # `failed` stops the next run on purpose, but a forgotten lock does not
         return any(is_stored(effect) for _owner, effect in handling.left)
 
     @property
@@ -156,7 +156,7 @@ class Continuation:
         expiries = [effect.expiry for _owner, effect in handling.left if effect.expiry and not effect.key]
         if all(expiry > evidence.skipped_wait for expiry in expiries):
             return False
-        holds_expiring_lock = any(effect.expiry for _owner, effect in handling.locks)
+        holds_expiring_lock = any(effect.expiry for _owner, effect in handling.held_claims)
         return holds_expiring_lock or bool(self.analysis.missing)
 
     @property
@@ -171,7 +171,10 @@ class Continuation:
 
     @property
     def is_rescheduled(self) -> bool:
-        """Whether a handler put the work off beyond the next tick, as with `retry_at = now + 15 min`."""
+        """Whether a handler stored a time for a retry, such as `retry_at`, and the next tick left the work undone.
+
+        The proof never sees that retry. So `doubts` says that it may repeat a mail or a call whose answer was lost.
+        """
         if not (self.analysis.evidence.next_tick and self.analysis.own_missing):
             return False
         writes = list_column_writes(*self.analysis.handling.records)
@@ -294,7 +297,11 @@ class DatedClaim(NamedTuple):
 
 
 def find_dated_claim(usual: UsualRequest, interval: float) -> DatedClaim | None:
-    """Return the first claim of a usual tick that covers the whole task, has a time, and is worth waiting for."""
+    """Return the first claim of a usual tick that covers the whole task, has a time, and is worth waiting for.
+
+    This only plans: before the trials, `session` puts last the faults that may leave this claim, and warns of their
+    wait. After such a fault, `choose_claim_wait` decides the real wait.
+    """
     effects = usual.last.observation.list_tick_effects()
     tick_claims = Claims(effects)
     first_tick_writes = Claims(usual.baselines[0].observation.list_tick_effects()).writes

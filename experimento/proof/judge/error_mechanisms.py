@@ -106,14 +106,14 @@ def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
         return Mechanism.SWALLOWED_RECORD
     if failed.kind is EffectKind.PUBLISH and _has_left_commit(analysis):  # the order was saved without its task
         return Mechanism.UNFINISHED_VIEW if analysis.point.trial.hits_web else Mechanism.LOST_HANDOVER
-    if analysis.handling.has_claim:  # raising would leave the order in `processing`
+    if analysis.handling.begins_with_claim:  # raising would leave the order in `processing`
         return Mechanism.SWALLOWED_UNDER_CLAIM
     return Mechanism.SWALLOWED
 
 
 def _explain_stuck_or_skipped(outcome: HarmKind, analysis: Analysis) -> Mechanism:
     """Return the mechanism by which the failed run kept the next run from doing the work."""
-    locks = analysis.handling.locks
+    locks = analysis.handling.held_claims
     has_claim_lost_answer = any(lock.effect.site == analysis.failed_effect.site for lock in locks)
     if has_claim_lost_answer:
         # A retry could recognise its own claim by the task's id. The next tick has another id.
@@ -216,7 +216,7 @@ def _fits_in_one_transaction(analysis: Analysis) -> bool:
     if any(effect.kind not in (EffectKind.SQL, EffectKind.PUBLISH) for effect in usual):
         return False
     # A row that the task inserts and later deletes is a lock. Other runs see it only once it is committed.
-    claimed_tables = {lock.target for _owner, lock in analysis.handling.locks}
+    claimed_tables = {lock.target for _owner, lock in analysis.handling.held_claims}
     return claimed_tables.isdisjoint(Claims(usual).emptied_tables)
 
 
@@ -232,7 +232,7 @@ def _holds_releasable_claim(analysis: Analysis) -> bool:
         rows = effect.changes or ()
         return bool(rows) and all(row.before is None and row.table not in emptied_tables for row in rows)
 
-    return any(not adds_lasting_rows(lock.effect) for lock in analysis.handling.locks)
+    return any(not adds_lasting_rows(lock.effect) for lock in analysis.handling.held_claims)
 
 
 def _has_only_removed_files(analysis: Analysis) -> bool:

@@ -98,11 +98,11 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:  # noqa: PLR0911 - one 
     """Return what became of the work according to the recorded effects, before any doubt is considered."""
     if analysis.lacks_only_lease_release or _has_failed_only_to_unlock(analysis):
         return HarmKind.LOCKED
-    if Continuation(analysis).was_turned_away:  # the next run saw `processing`, and returned
+    if Continuation(analysis).was_turned_away:  # it gave up, and a later tick or rerun saw `processing`
         return HarmKind.STUCK
     if analysis.evidence.is_endless:
         return _judge_endless_retries(analysis)
-    holds_redis_lock = any(lock.effect.kind is EffectKind.REDIS for lock in analysis.handling.locks)
+    holds_redis_lock = any(lock.effect.kind is EffectKind.REDIS for lock in analysis.handling.held_claims)
     if holds_redis_lock and not analysis.missing:
         return HarmKind.LOCKED
     if analysis.evidence.failure:
@@ -114,7 +114,7 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:  # noqa: PLR0911 - one 
 
 def _judge_endless_retries(analysis: Analysis) -> HarmKind:
     """Return STUCK if a task's undone work waits for its own lock, which never expires; otherwise the note ENDLESS."""
-    holds_lock_for_ever = any(not lock.effect.expiry for lock in analysis.handling.locks)
+    holds_lock_for_ever = any(not lock.effect.expiry for lock in analysis.handling.held_claims)
     if holds_lock_for_ever and analysis.own_missing:
         return HarmKind.STUCK
     return HarmKind.ENDLESS
@@ -181,7 +181,7 @@ def _judge_false_success(analysis: Analysis) -> HarmKind:
 def _has_retry_skipped_work(analysis: Analysis) -> bool:
     """Return whether the retry of a single error met something of the first run that it could take for "done".
 
-    A task stores `sent`, and then its mail fails. The retry sees `sent`, and returns.
+    A task stores `sent` or `processing`, and then its mail fails. Its own retry sees that, and returns.
     """
     handling = analysis.handling
     is_retry_of_single_error = analysis.evidence.is_single_error and Continuation(analysis).is_retry

@@ -171,7 +171,7 @@ class RecordedFailure(Excuse):
         if effect.action is Action.REMOVE:  # a clean-up
             return False
 
-        # `error = NULL` reports nothing, nor does a column that `treat_as` declares as work.
+        # A column's name counts only if it got a value, unlike `error = NULL`, and `treat_as` does not call it work.
         filled = [write for write in list_column_writes(effect) if NULL not in write.value]
         candidates = [write for write in filled if not declared.is_work_column(write.table, write.column)]
         if any(Guess.FAILURE.fits(write.column) for write in candidates):  # `failed_at = now()`
@@ -347,7 +347,7 @@ class ExpiringLock(Excuse):
     title = N_("un bloqueo que caduca")
 
     def may_remain(self, owned: OwnedEffect, analysis: Analysis) -> bool:
-        return bool(owned.effect.expiry) and owned in analysis.handling.locks
+        return bool(owned.effect.expiry) and owned in analysis.handling.held_claims
 
 
 class StrayFile(Excuse):

@@ -66,12 +66,12 @@ class _FailedRequest:
         records = self._list_records(left)
         return Handling(
             left,
-            locks=self._select_held_claims(left),
+            held_claims=self._select_held_claims(left),
             records=records,
             effects=[owned.effect for owned in self._handler_effects],
             compensated=self._list_compensated(differences),
             is_marked_failed=self._replaces_usual_state(records),
-            has_claim=self._begins_with_claim(left),
+            begins_with_claim=self._begins_with_claim(left),
             has_started_over=self._finder.has_started_over,
         )
 

@@ -21,12 +21,12 @@ class Handling:
     """What a task or a view did about an injected error. It is empty after a crash."""
 
     left: Sequence[OwnedEffect] = ()  # its usual effects that happened, and were not undone
-    locks: Sequence[OwnedEffect] = ()  # those of them that it usually undoes or replaces, such as `processing`
+    held_claims: Sequence[OwnedEffect] = ()  # those of them that it usually undoes or replaces, such as `processing`
     effects: Sequence[Effect] = ()  # all that its handlers did
     records: Sequence[Effect] = ()  # those of them that store the failure
     compensated: Collection[str] = ()  # the lines that differ only if the handlers' effects are left out
     is_marked_failed: bool = False  # a handler replaced a state that the usual work sets, in any task
-    has_claim: bool = False  # it stored something before the error and any other work, as a claim does
+    begins_with_claim: bool = False  # it stored something before the error and any other work, as a claim does
     has_started_over: bool = False  # the failed run went back to an earlier line
 
     @property

@@ -204,7 +204,10 @@ def _make_doubt(row: CrashRow, evidence: Fact, effects: Sequence[EffectDifferenc
 
 
 def _find_gap(point: CrashPoint, request_effects: Sequence[RequestEffect]) -> NextEffect | RequestEffect | None:
-    """Return the effect that a crash came just before. The step PUBLISHED follows a task's first publication."""
+    """Return the effect that failed, or that a crash came just before. The report shows its line.
+
+    A crash at the step PUBLISHED names no effect. It comes before the one that follows the task's first publication.
+    """
     if point.step is not CrashStep.PUBLISHED:
         return point.effect
     effects = (effect for effect in request_effects if effect.task == point.task)

@@ -65,7 +65,7 @@ _T = TypeVar("_T")
 
 
 class CrashPlan(NamedTuple):
-    """The row of a request without a crash, and the crashes to make. There are none if that request went wrong."""
+    """The row of a request without a fault, and the crashes, errors and overlaps to try: none if it went wrong."""
 
     baseline: CrashRow
     points: Sequence[CrashPoint] = ()
@@ -181,7 +181,8 @@ class Follower:
     def check_next_request(self) -> list[UncrashedRequest]:
         """Return the two failed requests that show that a crash has broken the application, or else an empty list.
 
-        It sends requests until one ends well. A killed view may leave a lock file, so that every later order fails.
+        A killed view may leave a lock file, so that every later order fails. It sends up to ten requests, until one
+        ends well. Failures that also happen without a crash, or that an early publication may explain, do not count.
         """
         unexplained = []
         for _try in range(MAX_HARMED):
