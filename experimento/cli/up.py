@@ -1,6 +1,6 @@
 """`python -m experimento up`, which `make run` calls: start the suite, and keep it running until Ctrl-C.
 
-It starts a broker (Valkey or Redis, unless BROKER_URL names yours), the four Celery workers (`logs`, `monitor`,
+It starts a broker (Valkey or Redis, unless you supply your own), the four Celery workers (`logs`, `monitor`,
 `platform` and `callcenter`), the Flask API, and any services of `--services`. `up platform` starts only that part.
 
 This file checks the options and decides what to start. `supervision/plan.py` has each process's command, and
@@ -257,7 +257,10 @@ def _list_arguments_without_port(settings: Settings) -> list[str]:
 
 
 def _prepare_broker(options: UpOptions, settings: Settings) -> embedded.Broker | None:
-    """Configure the embedded Valkey or Redis; None if the user's own servers are enough."""
+    """Configure the embedded Valkey or Redis: as the broker, or only as the store beside the user's RabbitMQ.
+
+    Return None if this `up` starts no server, as with the user's own Redis, and always on Windows.
+    """
     if not _needs_embedded_broker(options, settings):
         return None
     if settings.store_replicas:

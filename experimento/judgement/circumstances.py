@@ -75,7 +75,11 @@ def describe_events(run: Run, measures: Measures, outages: Outages) -> Events:
 
 
 def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
-    """Return what a "met" would hide: unchecked answers, surplus checks, unfollowed tasks and refused work."""
+    """Return a sentence for each thing that a "met" would hide.
+
+    Responses may have been judged only by their status, or read only in part. The suite may have logged more checks
+    than the load sent requests. A task may have had no request's id, or have done the work of a refused request.
+    """
     caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
     if partly_read:
         caveats.append(explain_partly_read(partly_read))

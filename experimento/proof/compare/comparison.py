@@ -56,8 +56,8 @@ class Reference:
         """Return how a request differs from the baselines.
 
         `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
-        and only then are the server's effects compared. `excused` has the targets and the `table.column`s that may
-        be repeated.
+        and only then are the server's usual effects compared. `excused` has the targets and the `table.column`s
+        that may be repeated.
         """
         return _Comparison(self, recording, disrupted, excused).list_differences()
 
@@ -202,7 +202,7 @@ class _Comparison:
             tally.count -= taken
             tally.changes -= taken
             is_message = missing.kind in (EffectKind.MAIL, EffectKind.HTTP)
-            if is_message and not is_relay:  # coming from other code, it may say something else
+            if is_message and not is_relay:  # the same line sent it for another caller, perhaps with other words
                 doubts.append(self._describe(Deviation.UNEXPECTED, site, tally.effect, taken))
         return shortfall, doubts
 

@@ -37,7 +37,8 @@ class HandlerFinder:
         usual_effects = [owned for baseline in analysis.baselines for owned in baseline.effects]
         self.usual_owners: set[Owner] = {WEB, RELAY, *(owned.owner for owned in usual_effects)}
         usual_sites = {effect.site for _owner, effect in usual_effects}
-        self._errback_sites = _list_later_chord_sites(request.observation) - usual_sites
+        # Celery runs a chord's errback inside the member that ends last, so only its new lines tell it apart.
+        self._errback_sites = _list_sites_after_chord_failure(request.observation) - usual_sites
 
         # What the victim usually does, in the order of its code. Only `_usual_calls` includes its reads.
         self._usual_calls = [effect.site for effect in list_effects(request.usual.last.list_calls(analysis.victim))]
@@ -210,11 +211,8 @@ def _list_effects_after_error(calls: Iterable[Operation], log: Iterable[FaultEve
     yield from by_other_tasks
 
 
-def _list_later_chord_sites(observation: Observation) -> set[str]:
-    """Return the sites that a chord's members reached after one of them had failed, apart from publications.
-
-    Celery runs a chord's errback in the member that ends last, so these lines may be the errback's.
-    """
+def _list_sites_after_chord_failure(observation: Observation) -> set[str]:
+    """Return the sites that a chord's members reached after one of them had failed, apart from publications."""
     members = {event.task for event in observation.events if event.kind == Kind.EXPECTS}
     failures = [int(event.time) for event in observation.events if event.kind == Kind.FAILED and event.task in members]
     failed_at = min(failures, default=inf)

@@ -228,7 +228,7 @@ def _migrate_findings(row: CrashRow) -> list[Harm]:
 
 
 def _guess_effects(harm: Harm, effects: Sequence[EffectDifference]) -> list[EffectDifference]:
-    """Return those of an old row's differences that one of its harms is probably about. A loss gets none here."""
+    """Return the differences that a harm stored before release 1.6 is probably about. A loss gets none here."""
     if harm.cause is Diagnosis.OTHER_CONTENT:
         return [effect for effect in effects if effect.deviation is Deviation.ALTERED]
     if harm.kind is HarmKind.UNDECIDED:
