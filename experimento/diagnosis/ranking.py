@@ -112,6 +112,12 @@ class RankedFinding:
         return [harm for harm in self.harms if harm.severity is severity]
 
     @property
+    def worst_risks(self) -> list[Risk]:
+        """The risks that have its severity."""
+        severity = self.severity
+        return [risk for risk in self.risks if risk.rating.severity is severity]
+
+    @property
     def state(self) -> RiskState:
         """The strongest evidence among its verdicts. `RiskState` lists the strongest first."""
         return min((verdict.state for verdict in self.verdicts), key=list(RiskState).index)
@@ -136,8 +142,7 @@ class RankedFinding:
     @property
     def is_outside_request(self) -> bool:
         """Whether it is only a prediction about tasks that the request does not run."""
-        worst_risks = [risk for risk in self.risks if risk.rating.severity is self.severity]
-        return not self.harms and all(risk.is_outside_request for risk in worst_risks)
+        return not self.harms and all(risk.is_outside_request for risk in self.worst_risks)
 
     @property
     def effects(self) -> list[EffectDifference]:

@@ -7,6 +7,7 @@ find it in `comun/i18n/locale/en/LC_MESSAGES/suite.po`, and search the code for 
 
 | in the report                                               | module                                 |
 | ----------------------------------------------------------- | -------------------------------------- |
+| "High severity": a line for each high finding               | `summary`, with `fixes`                |
 | "2 high findings", "12 crashes in 3 tasks"                  | `headline`                             |
 | "Fixed: …", "New: …"                                        | `news`                                 |
 | a finding's title, "Triggers", "Severity" and "Remedy"      | `findings_text`                        |

@@ -13,11 +13,10 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from textwrap import dedent
 
-from celery_accounting.effects.record import EffectKind
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.text import clean
-from experimento.causes.catalogue import Diagnosis, Remedy, respell_settings
+from experimento.causes.catalogue import Diagnosis, respell_settings
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk, RiskState
 from experimento.diagnosis.ranking import RankedFinding
@@ -27,6 +26,7 @@ from experimento.diagnosis.report.error_text import (
     list_error_notes,
     name_faults,
 )
+from experimento.diagnosis.report.fixes import choose_main_path, choose_remedy
 from experimento.diagnosis.report.risk_text import (
     STATES,
     explain_risk,
@@ -275,7 +275,7 @@ class _FindingWriter:
     def _list_remedy_rows(self, *, with_price: bool) -> Iterator[tuple[str, str]]:
         """Yield the labels and texts of "Remedy" and "Price". A warning opens a remedy that may repeat effects."""
         report = self._report
-        remedy = _choose_remedy(self.finding)
+        remedy = choose_remedy(self.finding)
         if not self._is_patched:
             advice = respell_settings(remedy.text, report.names)
             shows_price = with_price
@@ -342,7 +342,7 @@ class _FindingWriter:
 
         If those lines are in several files, each listing follows its `file:line`.
         """
-        path = self._choose_main_path()
+        path = choose_main_path(self._report, self.finding)
         if not path:
             return []
         *callers, call = path
@@ -357,39 +357,13 @@ class _FindingWriter:
 
     def _split_page_source(self) -> tuple[list[Listing], list[Listing]]:
         """Return the listings that the page shows at once, which cover the main call, and those that it folds."""
-        main_path = self._choose_main_path()
+        main_path = choose_main_path(self._report, self.finding)
         places = [*main_path, *self.finding.places]
         listings = self._list_source(places)
         effect_lines = [line for effect in self.finding.effects for line in list_lines(effect)]
         other_listings = self._list_source([line for line in effect_lines if line not in places])
         open_count = max(_MIN_OPEN_LISTINGS, len(main_path))
         return listings[:open_count], listings[open_count:] + other_listings
-
-    def _choose_main_path(self) -> list[str]:
-        """Return the source lines of the call to show: the first that is no bookkeeping, or else the very first."""
-        paths = self.finding.paths
-        if not paths:
-            return []
-        first_path = paths[0]
-        if harm := self.finding.main_harm:
-            if not harm.is_error:  # after a crash before a progress message, show the mail that was lost with it
-                paths += map(list_lines, harm.effects)
-            elif harm.gap and first_path == list_lines(harm.gap):
-                return first_path  # a line that fails is the one to fix, whatever it does
-
-        bookkeeping_paths = self._list_bookkeeping_paths()
-        for path in paths:
-            if path and path not in bookkeeping_paths:
-                return path
-        return first_path
-
-    def _list_bookkeeping_paths(self) -> list[list[str]]:
-        """Return the source lines of each bookkeeping effect, except files, since a lock file may cause the harm."""
-        report = self._report
-        effects = [effect for effect in report.request_effects if effect.kind is not EffectKind.FILE]
-        return [
-            list_lines(effect) for effect in effects if name_effect(effect.kind, effect.target) in report.bookkeeping
-        ]
 
     def _list_source(self, places: Sequence[str], context: int = 2) -> list[Listing]:
         """Return a listing for each distinct `file:line` whose code the report has stored."""
@@ -407,18 +381,6 @@ def _to_listing(excerpt: SourceExcerpt, context: int) -> Listing:
     }
     texts = dedent("\n".join(lines.values())).split("\n")
     return Listing(excerpt.where, dict(zip(lines, texts, strict=False)), marked)
-
-
-def _choose_remedy(finding: RankedFinding) -> Remedy:
-    """Return the one remedy that a finding shows, which is normally that of its main harm."""
-    verdict = finding.main_verdict
-    if verdict.risk and verdict.diagnosis.cause.is_observed:  # publishing after the commit ends all its harms
-        return verdict.risk.remedy
-    if finding.main_harm:
-        return finding.main_harm.remedy
-    if verdict.risk:
-        return verdict.risk.remedy
-    return verdict.diagnosis.remedy
 
 
 def _explain_rating(rating: Rating) -> str:

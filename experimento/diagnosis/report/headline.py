@@ -25,7 +25,9 @@ from experimento.diagnosis.report.risk_text import (
 from experimento.diagnosis.report.stopped_text import (
     only_repeats_stop,
 )
+from experimento.diagnosis.report.summary import describe_defect
 from experimento.exits import Exit
+from experimento.judgement.wording import capitalise_first
 from experimento.proof.model.points import CrashPoint, Deviation
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.severity import Severity
@@ -50,6 +52,20 @@ def format_verdict(report: DiagnosisReport) -> str:
     if report.is_high_only:
         findings = rank_findings(report)
         return "; ".join([_summarize_high_findings(report, findings), *_list_exclusions(report, findings)])
+    return _summarize_risks(report)
+
+
+def format_page_headline(report: DiagnosisReport, findings: Sequence[RankedFinding]) -> str:
+    """Return the worst defect if the diagnosis failed, and otherwise its verdict without what that leaves out."""
+    if report.has_proved_nothing:
+        return format_verdict(report)
+    defects = [finding for finding in findings if any(verdict.counts for verdict in finding.verdicts)]
+    if defects and choose_exit_code(report) is Exit.NOT_MET:
+        # A high prediction for another task is listed after the request's low findings.
+        worst = next((finding for finding in defects if finding.severity is Severity.HIGH), defects[0])
+        return capitalise_first(describe_defect(report, worst))
+    if report.is_high_only:
+        return _summarize_high_findings(report, findings)
     return _summarize_risks(report)
 
 

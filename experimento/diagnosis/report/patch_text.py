@@ -213,4 +213,6 @@ SENTENCES_WITHOUT_CRASHES = {
     "relay": N_("Los errores del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
     "other_process": N_("Los errores de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
 }
+# These are the same for every application, so only the page and the manual list them.
+NEVER_EXAMINED = ("other_paths", "other_races", "each_call", "call_options", "redis_servers")
 ONLY_ABOUT_CRASHES = ("no_effects", "no_web", "silent_web", "no_web_gap")  # "no_crashes" includes them

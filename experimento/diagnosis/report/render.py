@@ -30,7 +30,7 @@ from experimento.diagnosis.report.excuse_text import build_excuses, build_key_ch
 from experimento.diagnosis.report.findings_text import build_findings
 from experimento.diagnosis.report.junit_cases import render_junit
 from experimento.diagnosis.report.news import list_news
-from experimento.diagnosis.report.patch_text import SENTENCES
+from experimento.diagnosis.report.patch_text import NEVER_EXAMINED, SENTENCES
 from experimento.diagnosis.report.request_drawing import draw_request
 from experimento.diagnosis.report.risk_text import (
     COLUMNS,
@@ -45,6 +45,7 @@ from experimento.diagnosis.report.stopped_text import (
     advise_starting,
     build_stopped_processes,
 )
+from experimento.diagnosis.report.summary import build_closing_summary, build_summary
 from experimento.diagnosis.report.task_coverage import build_other_tasks, count_examined_tasks
 from experimento.exits import Exit
 from experimento.output import markup_renderers, terminal
@@ -74,11 +75,14 @@ from experimento.supervision import windows
 _TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE}
 
 
-def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, is_brief: bool = True) -> Document:
+def build_document(
+    report: DiagnosisReport, before: DiagnosisReport | None, *, is_brief: bool = True, scrolls: bool = False
+) -> Document:
     """Return the whole report: the answer with its findings, and then the details that support it.
 
     `before` is an earlier diagnosis to compare with. With `is_brief`, the text formats leave a proof's harmless
-    crashes and limits to the page.
+    crashes and limits to the page. A report that `scrolls`, as in a terminal, opens and ends with its high findings.
+    Any other has them once, under its headline.
     """
     findings = rank_findings(report)
     advice = list(build_findings(report, findings, is_brief=is_brief))
@@ -86,14 +90,21 @@ def build_document(report: DiagnosisReport, before: DiagnosisReport | None, *, i
         advice.append(_build_changes(report))
     details = list(_build_details(report, before, findings, is_brief=is_brief))
     stopped_processes = build_stopped_processes(report)
+    scope = _build_scope(report)
 
     if report.has_proved_nothing:  # the reason must not scroll out of the terminal, so only the page has the rest
-        return [*stopped_processes, _build_answer(report, [OnPage(advice, [])]), OnPage(details, [])]
+        answer = _build_answer(report, findings, [*scope, OnPage(advice, [])])
+        return [*stopped_processes, answer, OnPage(details, [])]
 
     news: list[Text] = []
     if before and report.is_proved:
         news = list_news(before, report, findings)
-    return [*stopped_processes, _build_answer(report, [Paragraph(news), *advice]), *details]
+    body = [Paragraph(news), *advice]
+    summary = build_summary(report, findings)
+    if scrolls:
+        answer = _build_answer(report, findings, [*scope, *body, build_closing_summary(report, findings)])
+        return [*stopped_processes, summary, *details, answer]
+    return [*stopped_processes, _build_answer(report, findings, [*scope, summary, *body]), *details]
 
 
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
@@ -111,7 +122,7 @@ def render_text(
 ) -> str:
     """Return the report as text. It is brief in a terminal and with `--severity high`; otherwise it is whole."""
     is_brief = width < terminal.WIDE or report.is_high_only
-    return terminal.render(build_document(report, before, is_brief=is_brief), paint, width)
+    return terminal.render(build_document(report, before, is_brief=is_brief, scrolls=True), paint, width)
 
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
@@ -138,22 +149,41 @@ def _ends_with_findings(report: DiagnosisReport, *, is_brief: bool) -> bool:
     return is_brief and bool(report.crashes)
 
 
-def _build_answer(report: DiagnosisReport, advice: Document) -> Answer:
-    """Return the headline, followed by what was tried, the warnings, the `advice` and "Next step: …"."""
+def _build_answer(report: DiagnosisReport, findings: Sequence[RankedFinding], body: Document) -> OnPage:
+    """Return the headline, the `body` and "Next step: …". The page has its own headline, with the counts below it."""
+    next_step = f"{advise_starting(report)} {_choose_next_step(report)}".lstrip()
+    last_lines = [*_list_limits(report), *_suggest_accepting(report), *label_texts([(_("Siguiente paso"), next_step)])]
+    blocks = [*body, Paragraph(last_lines)]
+    tone = _TONES[choose_exit_code(report)]
+    verdict = headline.format_verdict(report)
+    as_text = Answer(tone, quote(verdict), blocks, label=f"{clean(report.name)}: ")
+
+    page_headline = headline.format_page_headline(report, findings)
+    counts = [] if page_headline == verdict else [quote(verdict)]
+    on_page = Answer(tone, quote(page_headline), [Paragraph(counts, Emphasis.NOTE), *blocks])
+    return OnPage([on_page], [as_text])
+
+
+def _build_scope(report: DiagnosisReport) -> Document:
+    """Return the lines under the headline: what was tried, and the warnings."""
     scope = [
         headline.describe_coverage(report.crashes, report.effects, report.unexamined),
         count_examined_tasks(report),
         format_versions(report.versions),
     ]
-    next_step = f"{advise_starting(report)} {_choose_next_step(report)}".lstrip()
-    blocks: Document = [
+    return [
         Paragraph([Untrusted(line) for line in scope if line], Emphasis.NOTE),
         Paragraph(list(_list_warnings(report)), Emphasis.WARNING),
-        *advice,
-        Paragraph([*_suggest_accepting(report), *label_texts([(_("Siguiente paso"), next_step)])]),
     ]
-    tone = _TONES[choose_exit_code(report)]
-    return Answer(tone, quote(headline.format_verdict(report)), blocks, label=f"{clean(report.name)}: ")
+
+
+def _list_limits(report: DiagnosisReport) -> list[Text]:
+    """Return the line "Not tried: races between different requests, …" if the diagnosis passed."""
+    if choose_exit_code(report) is not Exit.MET:
+        return []
+    if report.is_proved:
+        return [_("No se probaron las carreras entre peticiones distintas ni otros caminos o datos.")]
+    return [_("No se probaron las carreras entre peticiones distintas ni el código de las tareas.")]
 
 
 def _list_warnings(report: DiagnosisReport) -> Iterator[Text]:
@@ -235,12 +265,10 @@ def _passes_apart_from_skipped_tasks(report: DiagnosisReport) -> bool:
 
 def _spell_command(report: DiagnosisReport) -> str:
     """Return the command that repeats a diagnosis, such as `diagnose --prove --severity high`."""
-    path = terminal.shorten_path(Path(report.file))
-    has_relative_path = bool(report.file) and not path.is_absolute()
-    file = str(path) if has_relative_path else path.name
+    file = str(terminal.shorten_path(Path(report.file))) if report.file else ""
     tries_errors_by_default = report.with_crashes and report.is_high_only
     options = {
-        shell_join("--experiment", clean(file, 200)): file not in ("", "experiment.toml"),
+        shell_join("--experiment", clean(file, 1_000)): file not in ("", "experiment.toml"),
         "--prove": report.with_crashes,
         "--errors": report.with_errors and not tries_errors_by_default,
         "--no-errors": tries_errors_by_default and not report.with_errors,
@@ -286,7 +314,9 @@ def _build_details(
         yield risk_details.build_limits(report)
 
     # What the verdict does not cover: "Not examined", "Assumptions", and what was set aside or accepted.
-    unexamined = Bullets([*map(quote, describe_unexamined(report))])
+    all_omissions = describe_unexamined(report, report.unexamined)
+    own_omissions = describe_unexamined(report, [fact for fact in report.unexamined if fact.code not in NEVER_EXAMINED])
+    unexamined = OnPage([Bullets([*map(quote, all_omissions)])], [Bullets([*map(quote, own_omissions)])])
     yield Section(_("No se examinó"), [unexamined, *build_other_tasks(report)])
     yield assumptions.build_assumptions(report.assumptions)
     yield build_excuses(report.crashes)

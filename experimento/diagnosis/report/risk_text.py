@@ -186,11 +186,12 @@ def format_note(report: DiagnosisReport, note: Fact) -> str:
     return format_setting(note, sentences)
 
 
-def describe_unexamined(report: DiagnosisReport) -> list[str]:
+def describe_unexamined(report: DiagnosisReport, facts: Sequence[Fact]) -> list[str]:
+    """Return the sentences of some of a report's `unexamined`. They speak of crashes only if it has them."""
     if not report.is_errors_only:
-        return [format_setting(fact, SENTENCES) for fact in report.unexamined]
+        return [format_setting(fact, SENTENCES) for fact in facts]
     sentences = SENTENCES | SENTENCES_WITHOUT_CRASHES
-    return [format_setting(fact, sentences) for fact in report.unexamined if fact.code not in ONLY_ABOUT_CRASHES]
+    return [format_setting(fact, sentences) for fact in facts if fact.code not in ONLY_ABOUT_CRASHES]
 
 
 def describe_patch_notes(report: DiagnosisReport) -> list[str]:

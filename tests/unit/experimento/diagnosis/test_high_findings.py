@@ -3,6 +3,7 @@
 import re
 import xml.etree.ElementTree as ET
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
@@ -201,10 +202,15 @@ def test_a_risk_that_no_fault_showed_names_its_tasks():
     assert "`cleanup`" in findings
 
 
-@pytest.mark.parametrize(("file", "option"), [("experiment.toml", ""), ("bills.toml", "--experiment bills.toml ")])
-def test_the_next_step_names_a_file_that_is_not_the_default(file, option):
-    diagnosis = replace(judge_errors([RECOVERED]), file=f"/shop/{file}", is_errors_only=True)
+@pytest.mark.parametrize(("name", "option"), [("experiment.toml", ""), ("bills.toml", "--experiment bills.toml ")])
+def test_the_next_step_names_a_file_that_is_not_the_default(name, option):
+    diagnosis = replace(judge_errors([RECOVERED]), file=str(Path.cwd() / name))
     assert f"`diagnose {option}--errors`" in render_in_english(diagnosis)
+
+
+def test_the_next_step_keeps_the_folder_of_a_file_that_is_elsewhere():
+    file = str(Path(Path.cwd().anchor, "elsewhere", "experiment.toml"))
+    assert file in render_in_english(replace(judge_errors([RECOVERED]), file=file)).partition("Next step")[2]
 
 
 def test_the_next_step_keeps_the_folder_of_a_file_below_the_working_directory(tmp_path, monkeypatch):
