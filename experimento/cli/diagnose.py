@@ -237,6 +237,10 @@ def _prove(
             unexamined=(*results.unexamined, *own),
             is_high_only=request.is_high_only,
             omitted_trials=results.omitted_trials,
+            unreached_points=results.list_unreached_points(),
+            brief_tasks=results.brief_tasks,
+            damaged_requests=results.damaged_requests,
+            scheduled_tasks=results.scheduled_tasks,
         )
         proved = add_usual_effects(proved, results.usual, deployment, has_errors=results.has_errors)
         judged = apply_experiment_file(proved, system, seen_effects.read())

@@ -12,9 +12,10 @@ from experimento.diagnosis.patch import Patch
 from experimento.diagnosis.source import SourceExcerpt
 from experimento.exits import Exit
 from experimento.proof.model.harm import Harm
-from experimento.proof.model.points import RequestEffect
+from experimento.proof.model.points import CrashPoint, RequestEffect
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.severity import UNRATED, Rating, Severity
+from experimento.proof.observe.damage import DamagedRequest
 from experimento.proof.under_load import Proof, summarize_crashes
 
 VERSION = 1
@@ -132,6 +133,10 @@ class DiagnosisReport:
     has_unsafe_agent: bool = False  # a worker's agent is too old to remove keys from Redis safely
     suite_version: str = ""  # of the suite whose rules judged it; empty in earlier releases
     stopped_processes: tuple[StoppedProcess, ...] = ()
+    unreached_points: tuple[CrashPoint, ...] | None = None  # the planned trials without a row; None in earlier releases
+    brief_tasks: tuple[str, ...] = ()  # those that would get omitted trials if they were in `long_tasks`
+    damaged_requests: tuple[DamagedRequest, ...] = ()
+    scheduled_tasks: Mapping[str, str] = field(default_factory=dict)  # by id, those that the proof did not wait for
 
     @property
     def with_crashes(self) -> bool:

@@ -13,6 +13,7 @@ from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.processes.instance import list_workers
 from experimento.processes.services import find_services
+from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import can_be_high
 from experimento.proof.model.points import CrashPoint, name_effect
 from experimento.proof.observe.follower import CrashPlan, Follower
@@ -42,7 +43,9 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     if any(point.rival for point in selected) and not any(point.rival for point in results.points):
         results.unexamined.append(Fact("low_overlaps"))
     _drop_impossible_overlaps(follower, request, results)
+    results.owed_points = [point for point in wanted.points if point not in omitted]
     if request.is_high_only:
+        results.owed_points = list(_add_worker_kills(results.owed_points, follower))
         results.points = list(_add_worker_kills(results.points, follower))
     results.task_names = follower.task_names
 
@@ -51,6 +54,7 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.unexamined.append(Fact("no_effects"))
         return
     results.usual = usual
+    results.brief_tasks = _list_spared_tasks(omitted.intersection(selected), usual)
     results.has_errors = request.with_errors
     if request.with_errors and not web and not follower.system.tables.put.task:
         results.unexamined.append(Fact("no_web_errors"))
@@ -60,6 +64,13 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         results.unexamined.append(reason)
     if follower.has_relay:
         results.unexamined.append(Fact("relay"))
+
+
+def _list_spared_tasks(omitted: Collection[CrashPoint], usual: UsualRequest) -> tuple[str, ...]:
+    """Return the tasks that lack a trial only because they are not in `long_tasks`."""
+    all_long = replace(usual.declared, is_long_by_task=dict.fromkeys(usual.runs, True))
+    if_long = replace(usual, declared=all_long)
+    return tuple(sorted({point.task for point in omitted if can_be_high(point, if_long)}))
 
 
 def _drop_impossible_overlaps(follower: Follower, request: ProofRequest, results: ProofResults) -> None:

@@ -10,6 +10,7 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.points import BASELINE, CrashPoint, EffectDifference
 from experimento.proof.model.row import CrashRow
+from experimento.proof.observe.damage import DamagedRequest
 from experimento.proof.under_load import Proof
 
 _NAMES_PER_NOTE = 4  # a report cuts a longer text
@@ -51,6 +52,11 @@ class ProofResults:
     idle_tasks: Collection[str] = ()  # with errors alone, those that have only supplementary ones, or none
     omitted_trials: int = 0  # those that `is_high_only` left out
     start_failures: Mapping[str, str] = field(default_factory=dict)  # as in `Restarter`
+    owed_points: list[CrashPoint] = field(default_factory=list)  # the whole plan, with what `--task` leaves out
+    impossible_points: set[CrashPoint] = field(default_factory=set)  # such as a lost answer of SQLite
+    brief_tasks: tuple[str, ...] = ()  # those that would get omitted trials if they were in `long_tasks`
+    damaged_requests: tuple[DamagedRequest, ...] = ()
+    scheduled_tasks: Mapping[str, str] = field(default_factory=dict)  # as `PostponedTasks.scheduled`
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:
@@ -72,6 +78,12 @@ class ProofResults:
             *_make_task_notes("not_crashed", self.planned - crashed),
             *_make_task_notes("not_planned", unplanned - crashed),
         ]
+
+    def list_unreached_points(self) -> tuple[CrashPoint, ...]:
+        """Return the planned trials that have no row."""
+        settled = self.impossible_points.union(row.point for row in self.rows)
+        planned = dict.fromkeys([*self.owed_points, *self.points])  # a trial may have added a follow-up
+        return tuple(point for point in planned if point not in settled)
 
     def sort_rows(self) -> tuple[CrashRow, ...]:
         """Return the rows in the order of the request's tasks and steps, rather than as they were made."""

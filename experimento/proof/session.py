@@ -54,6 +54,7 @@ class ProofSession:
             raise
         finally:
             self._update_baseline()
+            self._update_damage()
             self._restore_processes()
 
     def _update_baseline(self) -> None:
@@ -63,6 +64,10 @@ class ProofSession:
         first_harmed = next((request.row for request in uncrashed.requests if request.is_harmed), None)
         if row := self._usual_row or first_harmed:
             self._results.rows[:1] = [uncrashed.summarize(row)]
+
+    def _update_damage(self) -> None:
+        self._results.damaged_requests = self._follower.damage.list_requests()
+        self._results.scheduled_tasks = dict(self._follower.postponed.scheduled)
 
     def _follow_and_crash(self) -> bool:
         if self._request.with_crashes:
@@ -187,6 +192,7 @@ class ProofSession:
     def _run_trials(self, control: PauseControl) -> None:
         def report_row() -> None:
             self._update_baseline()
+            self._update_damage()
             self._request.on_row()
 
         if (usual := self._follower.usual) and usual.bookkeeping:

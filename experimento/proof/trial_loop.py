@@ -171,6 +171,7 @@ class TrialLoop:
         try:
             row = self._make_crash(crasher, point)
         except NotInjectable as exc:
+            results.impossible_points.add(point)
             self._progress_line.end(_("no se puede provocar") if exc.limit else _("no hay respuesta que perder"))
             if exc.limit and exc.limit not in results.unexamined:
                 results.unexamined.append(exc.limit)

@@ -24,6 +24,7 @@ from experimento.proof.model.evidence import Crash, Evidence
 from experimento.proof.model.points import CrashPoint, Deviation, has_missing
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.damage import find_work_state
 from experimento.proof.observe.follower import MAX_HARMED, Follower
 from experimento.proof.observe.leftovers import Mix
 from experimento.proof.observe.probe import Probe
@@ -145,10 +146,14 @@ class Crasher(ABC):
         except Missed as exc:
             self._note_miss(point, exc, tries, probe)
             return None
+        except NotInjectable:  # the request has ended without any fault
+            self._follower.damage.note(probe, None)
+            raise
         self._follower.uncrashed.note_crash(point)
         evidence = replace(collect_evidence(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
         clock = self._control.clock
         evidence = replace(evidence, expired_keys=clock.read_expired_keys(), kept_keys=clock.read_kept_keys())
+        self._follower.damage.note(probe, find_work_state(evidence, self._follower.usual))
         is_rolled_back = point.effect is not None and point.effect.follows_early_publication
         may_be_chance = not is_rolled_back and self._follower.uncrashed.has_seen(self._list_failures(probe))
         can_repeat = tries.repeats < _MAX_REPEATS
@@ -186,13 +191,16 @@ class Crasher(ABC):
         tries.why = str(miss)
         if probe.was_crashed and not isinstance(miss, Unrecorded):  # the fault was given up halfway
             self._follower.uncrashed.note_crash(point)
+            self._follower.damage.note_abandoned(probe)
             probe.wait(probe.has_settled)
         elif request := self._follower.follow_missed(probe, miss):
             tries.uncrashed.append(request)
             if request.is_harmed:
                 tries.why = _describe_early_failure(point, request.describe_failure())
                 return
-        if not isinstance(miss, Unrecorded):
+        if isinstance(miss, Unrecorded):
+            self._follower.damage.note_abandoned(probe)
+        else:
             tries.misses += 1
 
     def _list_failures(self, probe: Probe) -> list[Event]:
@@ -248,6 +256,7 @@ class Crasher(ABC):
                 expired_keys=row.expired_keys,
                 kept_keys=evidence.kept_keys,
             )
+            self._follower.damage.note(probe, find_work_state(evidence, self._follower.usual))
         if not failed:
             return evidence
         for request in failed:

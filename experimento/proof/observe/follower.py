@@ -41,6 +41,7 @@ from experimento.proof.model.points import BASELINE, CrashPoint
 from experimento.proof.model.recording import list_effects, select_outside_tasks
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.baselines import BaselineSearch, RecordedRequest
+from experimento.proof.observe.damage import DamageLog
 from experimento.proof.observe.effects import EffectWatcher, suggests_relay
 from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.probe import CONFIRMATION, Probe, WaitListener
@@ -100,6 +101,7 @@ class Follower:
         self._knows_tasks = False  # a request has ended well while its siblings were looked for
         self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those followed before the baselines were chosen
         self.uncrashed = UncrashedRequests()
+        self.damage = DamageLog()
         self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
         self.queues: set[str] = set()
         self.request_seconds = 0.0  # how long the baseline took
@@ -225,6 +227,11 @@ class Follower:
         try:
             yield probe
             self.wait_for_late_effects(probe)
+        except BaseException as exc:  # Ctrl-C too
+            was_turned_away = isinstance(exc, LockedOut) and not probe.id
+            if not was_turned_away:
+                self.damage.note_abandoned(probe)
+            raise
         finally:
             probe.close()
             if self.watcher:
@@ -431,6 +438,7 @@ class Follower:
             if request.has_ended_well:
                 self.watcher.wait_for_helpers(probe)
             self._add_missing_effects(self.watcher, request, probe)
+        self.damage.note_uncrashed(probe, request.row)
         if request.has_ended_well:
             self.uncrashed.note_recovery()
             self.time_limits.note_request(probe.seconds)
@@ -444,6 +452,7 @@ class Follower:
         for request, probe in self._uncompared:
             if request.is_harmed or watcher.usual.find_idle_early_task(probe.observe()):
                 self._add_missing_effects(watcher, request, probe)
+                self.damage.note_uncrashed(probe, request.row)
 
     def _add_missing_effects(self, watcher: EffectWatcher, request: UncrashedRequest, probe: Probe) -> None:
         """Compare a request without a fault with the baselines, and store with it the effects that it lacks."""

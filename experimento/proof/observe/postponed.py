@@ -18,6 +18,7 @@ class PostponedTasks:
         self._longest = max(self._deadline, system.tables.app.longest if system.tables.app else 0.0)
         self.delays: dict[str, float] = {}  # seconds, by task id
         self.names: set[str] = set()  # of those that the proof's own requests scheduled
+        self.scheduled: dict[str, str] = {}  # the names of those same tasks, by id
         self.usual_delays: dict[str, float] = {}  # the shortest without a fault, by task name
 
     def learn(self, events: Sequence[Event], *, follows_fault: bool) -> None:
@@ -41,6 +42,7 @@ class PostponedTasks:
             return False
         self._deadline = self._longest
         self.names.clear()
+        self.scheduled = {task: name for task, name in self.scheduled.items() if self.delays[task] > self._longest}
         return True
 
     def find_awaited_delays(self, tasks: Mapping[str, str]) -> dict[str, float]:

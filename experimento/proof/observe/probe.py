@@ -21,6 +21,7 @@ from experimento.proof.observe.sending import Reply
 from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.time_limits import TimeLimits
 from experimento.system.evidence.application import ApplicationEvidence
+from experimento.system.file.schema import PREPARED
 
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
@@ -66,6 +67,7 @@ class Probe(RequestLog):
         self._answered_at = 0.0  # monotonic time
         self.sent_at = 0.0  # in epoch seconds
         self.reply: Reply | None = None
+        self.data_ids: list[str] = []  # as in `Reply.list_data_ids`
         self.values: Mapping[str, str] = {}  # of the request's placeholders, once it is prepared
 
     def send(self) -> None:
@@ -87,7 +89,9 @@ class Probe(RequestLog):
     def send_untracked(self, headers: Mapping[str, str] | None = None) -> Reply:
         """Send the request and wait for its response, without reading any journal. Any thread may call this."""
         self.sent_at = time.time()
-        return Reply.fetch(self._system.with_headers(headers) if headers else self._system, self.values)
+        reply = Reply.fetch(self._system.with_headers(headers) if headers else self._system, self.values)
+        self.data_ids = reply.list_data_ids(self.values.get(PREPARED, ""))
+        return reply
 
     def tick_again(self) -> bool:
         """Send the request once more, with a new id and without `prepare`, and follow both as one.

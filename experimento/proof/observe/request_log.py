@@ -113,6 +113,7 @@ class RequestLog:
     def close(self) -> None:
         """Keep the next requests from taking this one's tasks as theirs."""
         self._siblings.earlier.update(entry.event.task for entry in self.entries)
+        self._postponed.scheduled.update(self.postponed_tasks)
         self._postponed.names.update(self.postponed_tasks.values())
         self._siblings.earlier.update(event.task for event in self.postponed_events)
 

@@ -1,22 +1,28 @@
 """The ways in which a request of the proof can fail to be accepted, and what each means for the proof."""
 
+import re
 import time
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.secrets import mask
 from experimento.proof.observe.in_worker import publish_in_worker
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
-from experimento.system.request.answers import Answer, is_accepting
+from experimento.system.request.answers import Answer, extract_value, is_accepting, parse_json
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.system.request.session import SetupFailed
 from experimento.workload.client import fetch_one_answer
 
 _REDIRECTS = range(300, 400)
 _GATEWAY_ERRORS = (502, 503, 504)  # a proxy's answers while its server starts
+_ID_KEY = re.compile(r"id|pk|uuid|\w+(_id|_uuid|Id|ID)")
+_SECRET_KEY = re.compile(r"session|token|auth|key|secret|csrf", re.IGNORECASE)
+_ID_IN_PATH = re.compile(r"\d{1,19}|[0-9a-f]{8}(-?[0-9a-f]{4}){3}-?[0-9a-f]{12}")  # a number or a UUID
+_PLAIN_ID = re.compile(r"[\w-]{1,40}")
 
 
 class Missed(SuiteError):
@@ -126,6 +132,16 @@ class Reply:
             message = f"{message}. {reason.advise()}"
         raise Refused(message.removesuffix("."))
 
+    def list_data_ids(self, prepared: str) -> list[str]:
+        """Return the ids that the application's own data may have, such as the 17 of `{"order_id": 17}`.
+
+        The id by which the proof follows a request may be only its task's. `prepared` is what `prepare` printed.
+        """
+        candidates = list(_list_ids(self._answer)) if self.looks_successful else []
+        if _ID_IN_PATH.fullmatch(prepared):
+            candidates.append(prepared)
+        return [name for name in dict.fromkeys(candidates) if _PLAIN_ID.fullmatch(name) and mask(name) == name]
+
     def _check_setup(self) -> None:
         """Raise Refused or LockedOut if the application itself refused a set-up step."""
         if self._step_refusal is None:
@@ -150,6 +166,20 @@ class Reply:
         if not self._tables.put.url or self._record.code is None:
             return None
         return read_refusal(self._answer, time.time(), usual_redirect=self._tables.request.redirect)
+
+
+def _list_ids(answer: Answer) -> Iterator[str]:
+    """Yield the ids in a response, the likeliest first: a plain `id`, the end of its `Location`, then any `job_id`."""
+    document = parse_json(answer.body)
+    fields = list(document.items()) if isinstance(document, dict) else []
+    for name, value in list(fields):
+        if isinstance(value, dict) and not _SECRET_KEY.search(name):  # as in `{"data": {"id": 17}}`
+            fields += value.items()
+    ids = [(key, str(value)) for key, value in fields if _ID_KEY.fullmatch(key) and type(value) in (int, str)]
+    yield from (value for key, value in ids if key == "id")
+    path = extract_value(answer, header="Location").partition("?")[0]
+    yield from filter(_ID_IN_PATH.fullmatch, reversed(path.split("/")))
+    yield from (value for key, value in ids if not _SECRET_KEY.search(key))
 
 
 def _publish(system: System, task_id: str, values: Mapping[str, str]) -> Record:
