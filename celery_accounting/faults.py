@@ -84,7 +84,7 @@ class FaultEventKind(_StrEnum):
     UNSUPPORTED = "unsupported"  # this library cannot be made to fail in this way, so the operation went on
     HURRIED = "hurried"  # it brought a retry forward
     HANDLER_FAILED = "handler_failed"  # the code that handled the error raised another
-    CALLBACK_RAISED = "callback_raised"  # that code is `on_failure`, or a receiver of `task_failure`
+    CALLBACK_RAISED = "callback_raised"  # that other error was caught, as Celery catches those of `on_failure`
     RAISED = "raised"  # the task ended with an exception
     LIMIT_REACHED = "limit_reached"  # a call is waiting for the pool to enforce a time limit
     LIMIT_ENFORCED = "limit_enforced"  # the pool has done so, and has called the task's handlers

@@ -22,6 +22,11 @@ from celery_accounting.effects.modules import (
 _MAX_CAUSES = 8  # exceptions of a chain that are examined
 _REDIS_ERROR = re.compile(r"(?i)redis|valkey|\bConnectionError")
 _ANY_ERROR = re.compile(r"\b(?:Base)?Exception\b")
+# An `except` with one of these is a safety net. One with `KeyError` or `DoesNotExist` expects its error.
+_BROAD_ERROR = re.compile(
+    r"(?:Base)?Exception|(?:SQLAlchemy|DBAPI|Database|Operational|Interface|PendingRollback)?Error"
+)
+_ROUTINE_ERRORS = (StopIteration, StopAsyncIteration, GeneratorExit, FileNotFoundError)  # the last, in a clean-up
 
 
 def locate_failed_handler(error: BaseException, site: str) -> str:
@@ -32,15 +37,64 @@ def locate_failed_handler(error: BaseException, site: str) -> str:
     if not (catches and entries):
         return ""
     _where, innermost = entries[-1]
-    *_callers, (raising_frame, _line) = walk_tb(innermost)
-    is_raise_statement = opname[innermost.tb_frame.f_code.co_code[innermost.tb_lasti]] == "RAISE_VARARGS"
-    is_last_retry = get_module_name(raising_frame).startswith("celery.")
-    if is_raise_statement or is_last_retry:
+    if _is_deliberate(innermost):
         return ""
     _where, catch = catches[0]
     line = next((where for where, entry in reversed(entries) if entry.tb_frame is catch.tb_frame), "")
     is_usual_effect = f" {line} " in f"{site} "  # every request may have it inside an `except` block
     return "" if is_usual_effect else line
+
+
+def locate_hidden_failure(error: BaseException, site: str, *, is_view: bool) -> str:
+    """Return the `file:line` of a handler whose own error is about to be caught by a safety net, or "".
+
+    A handler stores `failed` inside `try: ... except Exception: log(...)`, and that write raises. The error has just
+    reached the first frame of its traceback. For a view, the web framework is such a net.
+    """
+    entry = error.__traceback__
+    handled = _find_handled_error(error)
+    if entry is None or handled is None or isinstance(error, _ROUTINE_ERRORS):
+        return ""
+    if not _list_entries(handled, site):  # only a library was handling it
+        return ""
+    own_entries = [own for _where, own in _list_entries(error, site)] or [entry]
+    is_leaving_with_block = _name_instruction(own_entries[-1]) == "WITH_EXCEPT_START"
+    if is_leaving_with_block or _is_deliberate(own_entries[-1]):
+        return ""
+
+    handler_line = locate_failed_handler(error, site)
+    caught_as = _name_catching_class(error, entry)
+    if not caught_as:
+        return handler_line if is_view else ""
+    if not _BROAD_ERROR.fullmatch(caught_as):
+        return ""
+    line = handler_line or f"{classify_module(entry.tb_frame.f_globals).label}:{entry.tb_lineno}"
+    return "" if f" {line} " in f"{site} " else line
+
+
+def _name_catching_class(error: BaseException, entry: TracebackType) -> str:
+    """Return the class by which the innermost fitting `except` around a line catches an error, or ""."""
+    classes = [base.__name__ for base in type(error).__mro__]
+    for body, errors, _handler in _list_handlers(entry.tb_frame.f_code.co_filename):
+        names = re.findall(r"\w+", errors)
+        fitting = [name for name in classes if name in names]
+        if fitting and _contains_line(body, entry.tb_lineno):
+            return fitting[0]
+    return ""
+
+
+def _is_deliberate(entry: TracebackType) -> bool:
+    """Return whether a line raised on purpose, with a `raise` statement or with Celery's `retry`."""
+    *_callers, (raising_frame, _line) = walk_tb(entry)
+    return _name_instruction(entry) == "RAISE_VARARGS" or get_module_name(raising_frame).startswith("celery.")
+
+
+def _name_instruction(entry: TracebackType) -> str:
+    return opname[entry.tb_frame.f_code.co_code[entry.tb_lasti]]
+
+
+def _contains_line(statements: Sequence[ast.stmt], line: int) -> bool:
+    return statements[0].lineno <= line <= (statements[-1].end_lineno or 0)
 
 
 def locate_failed_callback(error: BaseException, task_module: str) -> str:
@@ -73,7 +127,9 @@ def locate_retry(rejection: BaseException, site: str) -> str:
 def _find_handled_error(error: BaseException) -> BaseException | None:
     """Return the error that was being handled. `raise ... from` only translates one, so look past it."""
     for _depth in range(_MAX_CAUSES):
-        if not error.__cause__:
+        # Django raises this for a query in a broken transaction, with the error that broke it as its cause.
+        is_new_error = type(error).__name__ == "TransactionManagementError"
+        if is_new_error or not error.__cause__:
             return error.__context__
         error = error.__cause__
     return None
@@ -99,7 +155,7 @@ def ignores_redis_errors(stack: Sequence[str]) -> bool:
     for depth, place in enumerate(stack):
         label, _colon, line = place.rpartition(":")
         for body, errors, handler in _list_handlers(FILES_BY_LABEL.get(label, "")):
-            if not body[0].lineno <= int(line) <= (body[-1].end_lineno or 0):
+            if not _contains_line(body, int(line)):
                 continue
             is_alone = depth == 0 and len(body) == 1 and not hasattr(body[0], "body")
             if _REDIS_ERROR.search(errors) or (is_alone and _ANY_ERROR.search(errors)):

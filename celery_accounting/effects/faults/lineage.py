@@ -149,8 +149,8 @@ def _log_failed_callback(task: Any, error: BaseException) -> None:
     if not (active and active.request.task == task.request.id and RECORDER.read_version() >= 3):
         return
     if where := locate_failed_callback(error, task.__module__):
-        _log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
-        _log_failed_handler(active, where)
+        RECORDER.log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
+        RECORDER.log_failed_handler(active, where)
 
 
 def _log_failure(task: Any) -> None:
@@ -159,8 +159,8 @@ def _log_failure(task: Any) -> None:
     if not (error and active and active.request.task == task.request.id):
         return
     if RECORDER.read_version() >= 3:
-        _log_exception(active, error)
-    _log_failed_handler(active, locate_failed_handler(error, active.request.site))
+        RECORDER.log_exception(active, error)
+    RECORDER.log_failed_handler(active, locate_failed_handler(error, active.request.site))
 
 
 def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
@@ -170,19 +170,8 @@ def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> Non
     if not (rejection and active and active.request.task == task.request.id) or active.request.is_permanent:
         return
     if RECORDER.read_version() >= 3 and (error := find_publication_error(rejection)):
-        _log_exception(active, error)
-        _log_failed_handler(active, locate_retry(rejection, active.request.site))
-
-
-def _log_exception(active: ActiveFault, error: BaseException, kind: FaultEventKind = FaultEventKind.RAISED) -> None:
-    name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
-    active.log(kind, RECORDER.process, detail=name)
-
-
-def _log_failed_handler(active: ActiveFault, where: str) -> None:
-    if where:
-        RECORDER.record_places([where])
-        active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, detail=where)
+        RECORDER.log_exception(active, error)
+        RECORDER.log_failed_handler(active, locate_retry(rejection, active.request.site))
 
 
 def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
