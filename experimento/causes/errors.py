@@ -144,8 +144,9 @@ NAME_OWNER = Advice(
 FIX_HANDLER = Advice(
     "fix_handler",
     N_(
-        "El código que trata el error lanza otro, y no termina. Corrija esa línea. Si escribe en una base de datos "
-        "cuya conexión se rompió, cierre antes esa conexión (docs/es/remedies.md)."
+        "El código que trata el error lanza otro, y no termina. Corrija esa línea. Tras un error de la base de "
+        "datos, llame antes a `session.rollback()` en SQLAlchemy; en Django, salga de `atomic()` y cierre la conexión "
+        "(docs/es/remedies.md)."
     ),
     N_("Si la base de datos sigue caída, solo un reintento o una tarea periódica puede corregir el estado."),
 )
@@ -254,7 +255,7 @@ ERROR_SWALLOWED = Cause(
     "error_swallowed",
     N_("un error se silencia"),
     _RETRYING,
-    [SURFACE_ERROR, RECORD_FAILURE, RETRY_WRITE, MOVE_OUT_OF_RECEIVER],
+    [SURFACE_ERROR, RECORD_FAILURE, RETRY_WRITE, MOVE_OUT_OF_RECEIVER, FIX_HANDLER],
     Trial.TASK_ERROR,
 )
 RETRY_SKIPS = Cause(

@@ -54,6 +54,8 @@ _SEEN_DOUBTS = (
     Doubt.OVERLAP,
     Doubt.SPLIT_TOTAL,
     Doubt.FALLBACK,
+    Doubt.SECOND_CALL,
+    Doubt.UNTRIED_CLAIM,
     Doubt.ATTEMPT_LOG,
 )
 _DOUBTFUL_DEVIATIONS = {

@@ -12,7 +12,7 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import dropwhile
 from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
@@ -28,6 +28,7 @@ from experimento.proof.compare.claims import (
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.occasion import ORDINARY_DELAY
+from experimento.proof.judge.rerun import Rerun, classify_rerun
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import CrashPoint, EffectDifference
@@ -66,7 +67,7 @@ class Continuation:
         if not self._has_task_given_up:
             return False
         handling = self.analysis.handling
-        is_recorded_without_claim = handling.records and not handling.begins_with_claim
+        is_recorded_without_claim = handling.records and not handling.opening_claim
         if handling.is_marked_failed or is_recorded_without_claim:
             return bool(handling.held_claims)  # `failed` stops the next run on purpose, but a forgotten lock does not
         return any(is_stored(effect) for _owner, effect in handling.left)
@@ -91,7 +92,17 @@ class Continuation:
         after_next_run = self.analysis if self.analysis.evidence.was_retried_by_tick else self.analysis.rerun
         if after_next_run is None:
             return False
+        # Without a record of the failure, work that no run can finish is stuck for whatever reason.
+        if self.analysis.handling.records and classify_rerun(self.analysis) is Rerun.FAILED_ANEW:
+            return False
         return bool(after_next_run.own_missing) and self.may_be_turned_away
+
+    @property
+    def has_untried_claim(self) -> bool:
+        """Whether a recorded failure left a claim, and the rerun failed before it could meet that claim."""
+        if not self.analysis.handling.records:
+            return False
+        return self.was_turned_away and classify_rerun(self.analysis) is Rerun.FAILED_BEFORE_CLAIM
 
     @property
     def is_final(self) -> bool:
@@ -150,7 +161,7 @@ class Continuation:
         """
         evidence = self.analysis.evidence
         handling = self.analysis.handling
-        if evidence.failed_attempts > 1:  # the retry reached the failed call, so no key stopped it
+        if self._has_failed_again:  # the retry reached the failed call, so no key stopped it
             return False
         # Since version 1.9 the agent notes `effect.key` and removes such a key itself. This rule is for older agents.
         expiries = [effect.expiry for _owner, effect in handling.left if effect.expiry and not effect.key]
@@ -325,12 +336,12 @@ def find_dated_claim(usual: UsualRequest, interval: float) -> DatedClaim | None:
 def _list_sites_until_release(claim: Effect, later_effects: Sequence[Effect]) -> frozenset[str]:
     """Return the sites after a claim, up to and including its last release; none if nothing releases it."""
     claimed = {write.place for write in list_writes(claim)}
-    releases = [effect for effect in later_effects if any(write.place in claimed for write in list_writes(effect))]
-    if not releases:
-        return frozenset()
-    last_release = releases[-1]
-    under_claim = takewhile(lambda effect: effect != last_release, later_effects)
-    return frozenset(effect.site for effect in (*under_claim, last_release))
+
+    def is_unrelated(effect: Effect) -> bool:
+        return claimed.isdisjoint(write.place for write in list_writes(effect))
+
+    under_claim = dropwhile(is_unrelated, reversed(later_effects))
+    return frozenset(effect.site for effect in under_claim)
 
 
 def measure_claims(operations: Iterable[Operation], usual: UsualRequest) -> float:

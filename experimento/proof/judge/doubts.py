@@ -22,6 +22,8 @@ def add_doubts(analysis: Analysis) -> Analysis:
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.LEASE)
         if difference.deviation is Deviation.MISSING and has_met_kept_key:
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.KEPT_KEY)
+        if difference.deviation is Deviation.MISSING and continuation.has_untried_claim:
+            return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.UNTRIED_CLAIM)
         if difference.deviation is Deviation.REPEATED and _is_same_patch(difference, analysis):
             return replace(difference, deviation=Deviation.UNSEEN, doubt=Doubt.SAME_PATCH)
         if difference.deviation is Deviation.REPEATED and is_split_total(difference, analysis):

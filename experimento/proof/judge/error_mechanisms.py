@@ -12,6 +12,7 @@ from experimento.proof.compare.claims import Claims, is_stored
 from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.model import Analysis
 from experimento.proof.judge.repeats import explain_avoidable_repeat
+from experimento.proof.judge.rerun import Rerun, classify_rerun
 from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.mechanism import Mechanism, classify_repeat
 from experimento.proof.model.points import EffectDifference
@@ -54,7 +55,7 @@ def explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:  # noqa: P
         return Mechanism.UNSENT_RETRY
     if evidence.lost_retry is LostRetry.EXPIRED:
         return Mechanism.EXPIRED_RETRY
-    if evidence.lost_retry or evidence.failed_handler:
+    if evidence.lost_retry or _is_handler_to_blame(analysis):
         return Mechanism.FAILED_HANDLER
     if _has_split_transaction(analysis):
         return Mechanism.SPLIT_WRITES
@@ -63,6 +64,12 @@ def explain_loss(outcome: HarmKind, analysis: Analysis) -> Mechanism:  # noqa: P
     if outcome is HarmKind.UNRETRIED:
         return Mechanism.UNRETRIED
     return _explain_stuck_or_skipped(outcome, analysis)
+
+
+def _is_handler_to_blame(analysis: Analysis) -> bool:
+    """Return whether a handler failed, unless it caught that error and recorded the failure all the same."""
+    has_coped = analysis.handling.records and not analysis.evidence.failure
+    return bool(analysis.evidence.failed_handler) and not has_coped
 
 
 def _explain_lost_answer(analysis: Analysis) -> Mechanism:
@@ -97,6 +104,8 @@ def _list_work_after_failed_line(analysis: Analysis) -> list[Effect]:
 
 def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
     """Return SWALLOWED if letting the error out would end the harm, and otherwise a more specific mechanism."""
+    if _is_handler_to_blame(analysis):  # it tried to store `failed`, and only logged that it could not
+        return Mechanism.FAILED_HANDLER
     if analysis.has_failed_in_receiver:  # Celery itself catches the errors of a signal's receiver
         return Mechanism.SWALLOWED_IN_RECEIVER
     failed = analysis.failed_effect
@@ -106,7 +115,7 @@ def _explain_swallowed_error(analysis: Analysis) -> Mechanism:
         return Mechanism.SWALLOWED_RECORD
     if failed.kind is EffectKind.PUBLISH and _has_left_commit(analysis):  # the order was saved without its task
         return Mechanism.UNFINISHED_VIEW if analysis.point.trial.hits_web else Mechanism.LOST_HANDOVER
-    if analysis.handling.begins_with_claim:  # raising would leave the order in `processing`
+    if analysis.handling.opening_claim:  # raising would leave the order in `processing`
         return Mechanism.SWALLOWED_UNDER_CLAIM
     return Mechanism.SWALLOWED
 
@@ -118,7 +127,8 @@ def _explain_stuck_or_skipped(outcome: HarmKind, analysis: Analysis) -> Mechanis
     if has_claim_lost_answer:
         # A retry could recognise its own claim by the task's id. The next tick has another id.
         return Mechanism.UNRELEASED_CLAIM if analysis.evidence.was_retried_by_tick else Mechanism.UNNOTICED_CLAIM
-    if outcome is HarmKind.STUCK and _has_only_removed_files(analysis):
+    lacks_input = outcome is HarmKind.STUCK and _has_only_removed_files(analysis)
+    if lacks_input or classify_rerun(analysis) is Rerun.FAILED_ANEW:  # there is no claim to release
         return Mechanism.REMOVED_INPUT
     if _may_failed_mail_have_left(analysis) and not locks:
         return Mechanism.MAIL_IN_DOUBT

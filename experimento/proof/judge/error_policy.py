@@ -225,7 +225,7 @@ def _has_unrecorded_call(analysis: Analysis) -> bool:
         is_replaced_status = effect.target in record_targets and not effect.changes
         if is_replaced_status:  # it posted "started", and the handler posted "failed" to the same address
             continue
-        if is_stored(effect):
+        if is_stored(effect) and not analysis.is_bookkeeping(effect):  # `progress = 90` records no charge
             return False
         puts_file = effect.target.startswith("PUT ") and not effect.values
         if puts_file or effect.target in upload_targets:  # an upload leaves only a spare file
@@ -264,8 +264,8 @@ def _select_shown_effects(analysis: Analysis, completion: HarmKind) -> list[Effe
         return list(analysis.differences)
     repeats = analysis.select(Deviation.REPEATED)
     if completion in LOSSES_AFTER_ERROR:
-        lease_doubts = [effect for effect in analysis.differences if effect.doubt is Doubt.LEASE]
-        return [*repeats, *analysis.missing, *analysis.altered_messages, *lease_doubts]
+        doubts = [effect for effect in analysis.differences if effect.doubt in (Doubt.LEASE, Doubt.SECOND_CALL)]
+        return [*repeats, *analysis.missing, *analysis.altered_messages, *doubts]
     if repeats:
         return repeats
     return analysis.missing  # they explain a note, such as "gave up"
@@ -327,6 +327,8 @@ def _explain_doubt(analysis: Analysis) -> str:
     if Continuation(analysis).has_outrun_expiry:
         return _("el reintento adelantado encontró una clave de Redis que habría caducado durante su espera real")
     for difference in analysis.differences:
+        if difference.doubt is Doubt.SECOND_CALL:
+            return f"{difference.own_line or difference.where} {_(DOUBTS[difference.doubt])}"
         if difference.doubt:
             return _(DOUBTS[difference.doubt])
     if has_doubtful_record(analysis):

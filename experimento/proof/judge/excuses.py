@@ -172,14 +172,15 @@ class RecordedFailure(Excuse):
             return False
 
         # A column's name counts only if it got a value, unlike `error = NULL`, and `treat_as` does not call it work.
-        filled = [write for write in list_column_writes(effect) if NULL not in write.value]
+        writes = list_column_writes(effect)
+        filled = [write for write in writes if NULL not in write.value]
         candidates = [write for write in filled if not declared.is_work_column(write.table, write.column)]
         if any(Guess.FAILURE.fits(write.column) for write in candidates):  # `failed_at = now()`
             return True
         if any(AttemptCounter.is_counter(write) for write in candidates):  # `attempts = attempts + 1`
             return True
-        fills_work_column = len(candidates) < len(filled)
-        if fills_work_column and all(write.is_stamp for write in candidates):  # the rest is only `updated_at`
+        has_other_columns = len(candidates) < len(writes)
+        if has_other_columns and all(write.is_stamp for write in candidates):  # the rest is at most `updated_at`
             return False
         return is_lasting  # any other value counts if it stays, such as `state = 'bounced'`
 
@@ -266,7 +267,8 @@ class AttemptCounter(Excuse):
         if difference.kind is EffectKind.REDIS:  # a key: `INCR attempts:17`
             return all(map(self._is_named_key, effects)) and self._are_counting_keys(effects)
         if writes := list_repeated_writes(difference, analysis):  # a column: `attempts = attempts + 1`
-            return all(map(self.is_counter, writes))
+            is_work = any(analysis.declared.is_work_column(write.table, write.column) for write in writes)
+            return not is_work and all(map(self.is_counter, writes))
 
         # A log, such as the table `delivery_attempts`, may get one more entry for each retry.
         name = _get_name(difference)
@@ -485,7 +487,8 @@ def _is_declared_work(effect: Effect | EffectDifference, analysis: Analysis) -> 
 
 def find_bookkeeping_rule(write: Write, analysis: Analysis) -> Excuse | None:
     """Return the first rule by which a write is mere bookkeeping; None if it is work."""
-    is_declared_work = _is_declared_work(write.effect, analysis)
+    is_work_column = analysis.declared.is_work_column(write.table, write.column)
+    is_declared_work = is_work_column or _is_declared_work(write.effect, analysis)
     for rule in EXCUSES:
         if rule.is_guess and is_declared_work:  # `treat_as` overrules a guess from a name
             continue

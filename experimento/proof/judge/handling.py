@@ -9,15 +9,17 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.compare.claims import Claims, is_stored, list_column_writes
+from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows
 from experimento.proof.judge.attribution import HandlerFinder
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes
 from experimento.proof.judge.model import Analysis, Handling
+from experimento.proof.judge.second_calls import is_sent_to_log, list_second_calls
+from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference
-from experimento.proof.model.recording import HANDLER, WEB, OwnedEffect, Site
+from experimento.proof.model.recording import HANDLER, WEB, OwnedEffect, Site, list_row_changes
 
 _Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
 
@@ -29,7 +31,8 @@ def separate_handlers(analysis: Analysis, request: ObservedRequest) -> Analysis:
     differences = failed_request.compare(work)
     handling = failed_request.summarize_handling(work, differences)
     differences = [failed_request.doubt_repeat(difference) for difference in differences]
-    return replace(analysis, differences=differences, handling=handling)
+    analysis = replace(analysis, handling=handling)
+    return replace(analysis, differences=[*differences, *list_second_calls(analysis)])
 
 
 class _FailedRequest:
@@ -64,14 +67,17 @@ class _FailedRequest:
         """Return what remains of the victim's work, and what its handlers did."""
         left = [owned for owned in work if owned.site in self._lasting_sites and self._counts_as_work(owned.effect)]
         records = self._list_records(left)
+        progress = self._find_progress(left, records)
+        other_sites = {site for site, _column in self._lasting - progress}
+        beyond_progress = [owned for owned in left if owned.site in other_sites]
         return Handling(
             left,
-            held_claims=self._select_held_claims(left),
+            held_claims=self._select_held_claims(left, progress),
             records=records,
             effects=[owned.effect for owned in self._handler_effects],
             compensated=self._list_compensated(differences),
             is_marked_failed=self._replaces_usual_state(records),
-            begins_with_claim=self._begins_with_claim(left),
+            opening_claim=self._find_opening_claim(beyond_progress),
             has_started_over=self._finder.has_started_over,
         )
 
@@ -132,21 +138,54 @@ class _FailedRequest:
             return any(owned.owner == task for owned in recording.effects)
         return True
 
-    def _select_held_claims(self, left: Sequence[OwnedEffect]) -> list[OwnedEffect]:
+    def _find_progress(self, left: Sequence[OwnedEffect], records: Sequence[Effect]) -> set[_Change]:
+        """Return the changes that only say how far the work got, if its failure is recorded.
+
+        An import stores `progress = 10`, and then `state = 'failed'`. It usually ends with 100, but 10 is no lock.
+        """
+        if not records:
+            return set()
+        failed_rows = set()
+        if self._replaces_usual_state(records):
+            failed_rows = {change.row for change in list_row_changes(records)}
+        progress: set[_Change] = set()
+        for owned in left:
+            if Guess.PROGRESS.fits(owned.effect.target):
+                progress.add((owned.site, None))
+            for write in list_column_writes(owned.effect):
+                if self._is_progress(write, is_row_failed=write.place.record in failed_rows):
+                    progress.add((owned.site, write.column))
+        return progress
+
+    def _is_progress(self, write: Write, *, is_row_failed: bool) -> bool:
+        """Return whether a column shows progress. Outside the row that says `failed`, it has to be named so."""
+        if write.lease is not None or Guess.CLAIM.fits(write.column):
+            return False
+        if self._analysis.declared.is_work_column(write.table, write.column):
+            return False
+        if Guess.PROGRESS.fits(write.name):
+            return True
+        if not is_row_failed:
+            return False
+        # `rows_read` goes from 0 to 50 to 100. A lock such as `worker` goes back to its first value.
+        usual_rows = RequestRows(self._analysis.baselines[-1].effects, unread=()).histories
+        is_restored = any(row.is_restored(write.column) for row in usual_rows if row.table == write.table)
+        return Guess.STEP.fits(write.column) or not is_restored
+
+    def _select_held_claims(self, left: Sequence[OwnedEffect], progress: set[_Change]) -> list[OwnedEffect]:
         """Return the writes that stay although the usual work replaces or removes them, such as `processing`."""
-        unreleased = self._lasting - self._usually_lasting
+        unreleased = self._lasting - self._usually_lasting - progress
         held_sites = {site for site, _column in unreleased if site in self._finder.usual_by_site}
         return [owned for owned in left if owned.site in held_sites]
 
-    def _begins_with_claim(self, left: Sequence[OwnedEffect]) -> bool:
-        """Return whether the first work that stays, bookkeeping apart, is a write at or before the failed line."""
-        work = [
-            owned for owned in left if not self._request.usual.is_bookkeeping(owned.effect.kind, owned.effect.target)
-        ]
+    def _find_opening_claim(self, left: Sequence[OwnedEffect]) -> OwnedEffect | None:
+        """Return the first work that stays, bookkeeping apart, if it is a write at or before the failed line."""
+        work = [owned for owned in left if not self._analysis.is_bookkeeping(owned.effect)]
         if not work:
-            return False
+            return None
         first = work[0]
-        return first.effect.kind.is_store and first.site not in self._finder.later_sites
+        is_early_write = first.effect.kind.is_store and first.site not in self._finder.later_sites
+        return first if is_early_write else None
 
     def _list_compensated(self, differences: Sequence[EffectDifference]) -> set[str]:
         """Return the lines whose differences go away if the handlers' effects count as usual work.
@@ -182,10 +221,10 @@ class _FailedRequest:
 
     def _is_metric(self, effect: Effect) -> bool:
         """Return whether a handler only counted the error, as `INCR errors` does. That does not say what failed."""
-        is_counter = effect.kind is EffectKind.REDIS and effect.target.startswith("INCR")
+        is_counter = effect.kind is EffectKind.REDIS and effect.target.startswith(("INCR", "HINCRBY"))
         if not is_counter:
             return False
-        if "*" in effect.target:  # the key has a masked part, such as the order's id
+        if "*" in effect.target + effect.hash_field:  # it has a masked part, such as the order's id
             return False
         may_undo_work = any(may_undo(effect, usual) for usual in self._finder.first_usual_effects)
         return not may_undo_work
@@ -274,14 +313,20 @@ def may_undo(call: Effect, done: Effect | EffectDifference) -> bool:
     """Return whether a handler's call goes to the same HTTP service or Redis key as an effect, as a refund would."""
     if call.kind is not done.kind:
         return False
-    writes_key = call.kind is EffectKind.REDIS and is_stored(call)
-    if call.kind is EffectKind.HTTP or writes_key:
-        return _name_host_or_key(call.target) == _name_host_or_key(done.target)
-    return False
+    if call.kind is EffectKind.REDIS:
+        return is_stored(call) and _name_address(call.target) == _name_address(done.target)
+    if call.kind is not EffectKind.HTTP or is_sent_to_log(call, done):
+        return False
+    return _name_host(call.target) == _name_host(done.target)
 
 
-def _name_host_or_key(target: str) -> str:
-    """Return `bank.test` for `POST bank.test/charges`, and `stock:*` for `DECRBY stock:*`."""
+def _name_address(target: str) -> str:
+    """Return `stock:*` for `DECRBY stock:*`."""
     _command, _blank, address = target.partition(" ")
-    host_or_key, _slash, _path = address.partition("/")
-    return host_or_key
+    return address
+
+
+def _name_host(target: str) -> str:
+    """Return `bank.test` for `POST bank.test/charges`."""
+    host, _slash, _path = _name_address(target).partition("/")
+    return host

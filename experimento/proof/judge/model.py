@@ -26,7 +26,7 @@ class Handling:
     records: Sequence[Effect] = ()  # those of them that store the failure
     compensated: Collection[str] = ()  # the lines that differ only if the handlers' effects are left out
     is_marked_failed: bool = False  # a handler replaced a state that the usual work sets, in any task
-    begins_with_claim: bool = False  # it stored something before the error and any other work, as a claim does
+    opening_claim: OwnedEffect | None = None  # what it stored before the error and any other work, as a claim does
     has_started_over: bool = False  # the failed run went back to an earlier line
 
     @property
@@ -56,8 +56,12 @@ class Analysis:
     may_claim_lapse: bool = False  # the next tick met a claim that may be gone after a real interval
     declared: Declarations = field(default_factory=Declarations)
     payments: Collection[str] = ()  # as in `UsualRequest`
+    bookkeeping: Collection[str] = ()
 
-    def is_payment(self, effect: EffectDifference) -> bool:
+    def is_bookkeeping(self, effect: Effect) -> bool:
+        return name_effect(effect.kind, effect.target) in self.bookkeeping
+
+    def is_payment(self, effect: Effect | EffectDifference) -> bool:
         return name_effect(effect.kind, effect.target) in self.payments
 
     @property

@@ -26,7 +26,7 @@ from experimento.proof.judge.occasion import (
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import Deviation, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.severity import Damage, Occasion, Rating
 
@@ -37,6 +37,8 @@ def rate_verdict(verdict: Verdict, analysis: Analysis, usual: UsualRequest | Non
     """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
     occasion = _find_trial_occasion(analysis.evidence, usual)
     harms = [replace(harm, rating=_rate_harm(harm, occasion, analysis, usual)) for harm in verdict.harms]
+    if any(effect.doubt is Doubt.UNTRIED_CLAIM for effect in verdict.effects):
+        occasion = _find_occasion_if_stuck(occasion, analysis, usual)
     doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
     worst_case = rate_verdict(verdict.worst_case, analysis, usual) if verdict.worst_case else None
     return replace(verdict, harms=harms, doubt_rating=doubt_rating, worst_case=worst_case)
@@ -52,17 +54,20 @@ def _find_trial_occasion(evidence: Evidence, usual: UsualRequest | None) -> Occa
 
 
 def _rate_harm(harm: Harm, occasion: Occasion, analysis: Analysis, usual: UsualRequest | None) -> Rating:
-    """Return a harm's damage with the trial's occasion, or with a commoner one if any exception would do that harm.
+    """Return a harm's damage, with what it takes to do that harm."""
+    if harm.kind is HarmKind.STUCK:
+        occasion = _find_occasion_if_stuck(occasion, analysis, usual)
+    return Rating(occasion, _find_damage(harm, analysis, usual))
+
+
+def _find_occasion_if_stuck(occasion: Occasion, analysis: Analysis, usual: UsualRequest | None) -> Occasion:
+    """Return the trial's occasion, or a commoner one if any exception would leave the work stuck.
 
     A database seldom fails between `processing` and `done`. But if that leaves the order stuck, so would any bug.
     """
-    damage = _find_damage(harm, analysis, usual)
-    is_stuck_by_rare_error = harm.kind is HarmKind.STUCK and occasion is Occasion.MIDWAY
-    if not is_stuck_by_rare_error:
-        return Rating(occasion, damage)
-    if is_under_claim(analysis.point, usual) and not _has_handler_lost_connection(analysis.evidence):
-        return Rating(Occasion.UNDER_CLAIM, damage)
-    return Rating(occasion, damage)
+    if occasion is not Occasion.MIDWAY or _has_handler_lost_connection(analysis.evidence):
+        return occasion
+    return Occasion.UNDER_CLAIM if is_under_claim(analysis.point, usual) else occasion
 
 
 def _has_handler_lost_connection(evidence: Evidence) -> bool:
@@ -75,7 +80,7 @@ def _has_handler_lost_connection(evidence: Evidence) -> bool:
     failed = evidence.point.effect
     if failed is None or failed.kind is not EffectKind.SQL:
         return False
-    error = evidence.find_in_log(FaultEventKind.CALLBACK_RAISED) or evidence.find_in_log(FaultEventKind.RAISED)
+    error = evidence.handler_exception or evidence.find_in_log(FaultEventKind.RAISED)
     return error.endswith(_CONNECTION_ERRORS) and not error.startswith("sqlite3.")
 
 

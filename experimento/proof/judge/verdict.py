@@ -102,6 +102,7 @@ def analyze(evidence: Evidence, policy: Policy, usual: UsualRequest | None) -> A
         is_closed_by_sweeper=request.share.is_closed_by_sweeper,
         declared=usual.declared,
         payments=usual.payments | find_payments(request.recording.effects, usual.declared),
+        bookkeeping=usual.bookkeeping,
     )
     analysis = replace(analysis, may_claim_lapse=may_claim_lapse(analysis, usual))
     if evidence.rerun:  # the proof ran the failed task once more, to see whether it was stuck
@@ -218,5 +219,5 @@ def _describe_error(verdict: Verdict, evidence: Evidence, usual: UsualRequest | 
         evidence.failed_handler,
         exception=evidence.find_in_log(FaultEventKind.RAISED),
         time_limit=evidence.find_in_log(FaultEventKind.LIMIT_REACHED),
-        callback_exception=evidence.find_in_log(FaultEventKind.CALLBACK_RAISED),
+        callback_exception=evidence.handler_exception,
     )

@@ -7,6 +7,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from heapq import merge
+from itertools import pairwise
 from typing import Annotated, Self
 
 from pydantic import PlainSerializer, PlainValidator
@@ -296,6 +297,14 @@ class Evidence:
     def failed_handler(self) -> str:
         """The `file:line` at which the code that handled the error raised another, or ""."""
         return self.find_in_log(FaultEventKind.HANDLER_FAILED)
+
+    @property
+    def handler_exception(self) -> str:
+        """The name of the last failed handler's exception; "" if that is the task's own final exception."""
+        for exception, event in reversed(list(pairwise(self.fault_log))):
+            if event.kind is FaultEventKind.HANDLER_FAILED:
+                return exception.detail if exception.kind is FaultEventKind.CALLBACK_RAISED else ""
+        return ""
 
     @property
     def lost_retry(self) -> LostRetry | None:

@@ -211,7 +211,10 @@ class Harm:
     @property
     def failed_handler(self) -> str:
         """The line at which a loss's error handler raised another error, or ""."""
-        return self.error.failed_handler if self.error and self.is_loss else ""
+        if not (self.error and self.is_loss):
+            return ""
+        is_to_blame = self.error.failure or self.mechanism is Mechanism.FAILED_HANDLER
+        return self.error.failed_handler if is_to_blame else ""
 
     @property
     def is_repeat(self) -> bool:

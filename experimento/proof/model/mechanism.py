@@ -33,7 +33,7 @@ class Mechanism(Enum):
     UNFINISHED_VIEW = "defer_to_outbox", errors.DEFER_TO_OUTBOX  # the same, after an error in a view
     EARLY_PUBLICATION = "publish_on_commit", uncommitted.PUBLISH_ON_COMMIT  # a task without its commit
     TOTAL_IN_MEMORY = "add_each_amount", effects.ADD_EACH_AMOUNT
-    REMOVED_INPUT = "repair_leftovers", effects.REPAIR_LEFTOVERS  # the next run misses a file
+    REMOVED_INPUT = "repair_leftovers", effects.REPAIR_LEFTOVERS  # the next run fails, as on a missing file
     STRANDED_BATCH = "continue_batch", errors.CONTINUE_BATCH
     # A claim that turns the work's continuation away.
     DEAD_LOCK_HOLDER = "outlast_lock", effects.OUTLAST_LOCK

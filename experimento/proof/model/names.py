@@ -13,6 +13,17 @@ class Guess(Enum):
         | (?<!intentos_) (?:puntos|puntuacion|saldo|importe|monto|precio)       # `puntos_intento`, not `intentos_saldo`
     """
 
+    # The addresses that a handler calls.
+    REVERSAL = r"refund|reembols|cancel|revers|rollback|(?<![a-z])(?:void|undo|anul)"
+    LOG_ADDRESS = r"""
+        alert | alarm | incident | pagerduty | opsgenie | bitacora
+        | (?<![a-z]) (?:logs?|logging|audit|metrics?|errors?|errores|fail(?:ed|ures?)?|fallos?) (?![-_]?over|[a-z])
+    """
+
+    # The columns of a job that is under way.
+    CLAIM = r"lock|claim|lease|owner|busy|running|processing|[ie]n_?progres|bloque|(?:state|status|estado)$"
+    STEP = r"step|stage|phase|current|message|percent|paso|etapa|fase|mensaje|porcentaje|avance"
+
     # Bookkeeping.
     PROGRESS = r"(?<![ie]n[-_:.]) (?<![ie]n) progres"  # `in_progress` and `inprogress` name a lock
     LOG_TABLE = r"(?:^|[_.]) (?:logs?|log_?entr(?:y|ies)|bitacora)$"

@@ -45,6 +45,8 @@ class Doubt(StrEnum):
     SPLIT_TOTAL = "split_total"  # two runs added unusual amounts, whose digests cannot be added up
     FALLBACK = "fallback"  # a task went on without the answer to a read, and may have used a default value
     ATTEMPT_LOG = "attempt_log"  # a failed attempt and its retry each appended to a file, perhaps on purpose
+    SECOND_CALL = "second_call"  # the failed call took effect, and a handler's call may do the same work
+    UNTRIED_CLAIM = "untried_claim"  # a claim stayed, and the rerun failed before it got there
 
 
 DOUBTS = {
@@ -65,6 +67,8 @@ DOUBTS = {
     Doubt.SPLIT_TOTAL: N_("cada ejecución sumó otra cantidad que la normal, y no se sabe si juntas dan el total"),
     Doubt.FALLBACK: N_("la tarea siguió sin su respuesta, quizá con un valor de respaldo"),
     Doubt.ATTEMPT_LOG: N_("el intento fallido también lo escribió, así que puede ser un registro de intentos"),
+    Doubt.SECOND_CALL: N_("puede repetir el trabajo de la llamada fallida, que sí surtió efecto"),
+    Doubt.UNTRIED_CLAIM: N_("quedó una marca o un bloqueo, y la segunda ejecución falló antes de llegar allí"),
 }
 
 

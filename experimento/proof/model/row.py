@@ -73,7 +73,7 @@ class ErrorResult:
     failed_handler: str = ""  # the `file:line` at which the code that handled the error raised another
     exception: str = ""  # the full name of the final exception's class
     time_limit: str = ""  # the last limit that expired: `soft` or `hard`
-    callback_exception: str = ""  # what the failed handler raised, if it is `on_failure` or a receiver
+    callback_exception: str = ""  # what the failed handler raised, if that is not the final exception
 
     @property
     def exception_name(self) -> str:

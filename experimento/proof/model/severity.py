@@ -46,11 +46,7 @@ class Occasion(_Column):
     QUICK_TASK = "quick_task", Severity.HIGH, N_("basta con que la tarea se adelante a la vista")
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
-    UNDER_CLAIM = (
-        "under_claim",
-        Severity.HIGH,
-        N_("basta cualquier excepción mientras la tarea tiene su marca o bloqueo"),
-    )
+    UNDER_CLAIM = "under_claim", Severity.HIGH, N_("basta cualquier excepción en ese punto de la tarea")
     BATCH_CRASH = "batch_crash", Severity.HIGH, N_("basta una caída a mitad de un lote, que crece con los datos")
     LONG_CRASH = "long_crash", Severity.HIGH, N_("basta una caída en cualquier punto de un tramo largo")
     OUTAGE = "outage", Severity.HIGH, N_("basta con que no esté disponible una base de datos, el broker o el disco")

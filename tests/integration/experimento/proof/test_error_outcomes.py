@@ -28,7 +28,7 @@ from contextlib import closing, suppress
 store = redis.Redis.from_url(REDIS, retry=None)
 
 def get_id():
-    return current_task.request.id
+    return current_task.request.root_id
 
 def sql(statement, **values):
     with closing(sqlite3.connect("shop.db", isolation_level=None)) as database:
@@ -47,8 +47,13 @@ def save(path, mode, **fields):
     with open(path, mode) as file:
         file.write(json.dumps({"order": get_id(), "error": None, **fields}) + "\\n")
 
-def post(path="charges"):
-    requests.post(f"{URL}/{path}", json={"order": get_id()}).raise_for_status()
+def read(column):
+    with closing(sqlite3.connect("shop.db")) as database:
+        return database.execute(f"SELECT {column} FROM orders WHERE id = ?", [get_id()]).fetchone()[0]
+
+def post(path="charges", key=None, **fields):
+    headers = {"Idempotency-Key": key and key + get_id()}
+    requests.post(f"{URL}/{path}", json={"order": get_id(), **fields}, headers=headers).raise_for_status()
 
 def get():
     requests.get(f"{URL}/rates").raise_for_status()
@@ -93,7 +98,7 @@ def retry(work):
 """
 SCHEMA = """
 CREATE TABLE orders (id PRIMARY KEY, state DEFAULT 'new', receipt, points DEFAULT 0, attempts DEFAULT 0, failed_at,
-    locked_until);
+    locked_until, progress DEFAULT 0, step, worker);
 CREATE TABLE history (id INTEGER PRIMARY KEY, ref, text);
 CREATE TABLE intentos (id INTEGER PRIMARY KEY, ref);
 CREATE TABLE quiz_attempt (id INTEGER PRIMARY KEY, score, tries_left);
@@ -115,6 +120,7 @@ def bench(tmp_path_factory):
 def run_order(bench, module, task):
     """Return the observation of one order's task, and its error."""
     bench.database.execute("INSERT INTO orders (id) VALUES (?)", [task])
+    (bench.folder / f"{task}.upload").touch()
     answer = bench.send(module, task_id=task).get(timeout=60, interval=0.01)
     operations = bench.read_ended_task(task)
     reads = [operation for operation in operations if operation.is_read]
@@ -127,7 +133,7 @@ def inject_error(bench, code, error, **options):
     return analyze(evidence, ERROR_POLICY, usual)
 
 
-def record_error(bench, code, error, occurrence=1, **options):
+def record_error(bench, code, error, occurrence=1, *, with_rerun=False, **options):
     """Run some code, whose lines `|` separates. `error` is like `retried 2 refused`: the second effect is refused."""
     *modes, position, fault = error.split()
     body = "def work():\n" + "".join(f"    {line}\n" for line in code.split(" | "))
@@ -147,6 +153,11 @@ def record_error(bench, code, error, occurrence=1, **options):
     effect = NextEffect(failed.kind, failed.target, failed.where, failed.site, is_read=failed.is_read)
     point = CrashPoint(TASK, CrashStep.EFFECT, Trial.TASK_ERROR, effect=effect, fault=Fault(fault), **options)
     evidence = Evidence(Crash(point, has_begun=True), observation=observation, fault_log=log, failure=failure)
+    if with_rerun:
+        rerun_id = uuid.uuid4().hex  # the result backend keeps one answer for each id
+        bench.send(module, task_id=rerun_id, root_id=task).get(timeout=60, interval=0.01)
+        writes = [call._replace(task=task) for call in bench.read_ended_task(rerun_id) if not call.is_read]
+        evidence = replace(evidence, rerun=replace(observation, operations=[*observation.operations, *writes]))
     return evidence, UsualRequest(baselines, frozenset([TASK]))
 
 
@@ -197,6 +208,9 @@ SAVE_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: save('log
         ),
         ("lock() | try: post() | except OSError: return unlock() | unlock()", "2 refused", "swallowed"),
         ("try: post() | except OSError: store.incr('errors')", "1 refused", "swallowed"),
+        ("try: post() | except OSError: store.hincrby('stats', 'errors')", "1 refused", "swallowed"),
+        ("try: post() | except OSError: store.hincrby('faults', get_id())", "1 refused", "recorded"),
+        ("try: post() | except OSError: update('points = NULL')", "1 refused", "swallowed"),
         ("try: post() | except OSError: store.rpush('failed', get_id())", "1 refused", "recorded"),
         # A failure may be recorded in any form.
         (SAVE_STATE + "become(json.dumps({'id': get_id(), 'state': state}))", "1 refused", "recorded"),
@@ -275,6 +289,18 @@ SAVE_EITHER = "text = 'failed' | try: post(); text = 'sent' | finally: save('log
         ("post() | try: become('paid') | except Exception: post('refunds'); raise", "2 refused", "undecided"),
         ("post() | try: become('paid') | except Exception: mail('Alert'); raise", "2 refused", "half_done"),
         ("try: post() | except OSError: mail('Alert'); raise | mail()", "retried 1 refused", "recovered"),
+        # An alert undoes no charge, and neither does a write to another key. Nor does progress record one.
+        ("try: post() | except OSError: post('alerts'); raise", "retried 1 answer_lost", "repeated"),
+        (
+            "store.incr('a/sold') | try: post() | except OSError: store.incr('a/errors'); raise",
+            "retried 2 refused",
+            "repeated",
+        ),
+        (
+            "try: post(); store.set('progress', 9); become(1) | except Exception: become('failed')",
+            "3 refused",
+            "half_done",
+        ),
         # Locks.
         (LEASE + "update('locked_until = NULL')", "3 refused", "locked"),
         (LEASE + "update('locked_until = NULL, state = 1')", "3 refused", "half_done"),
@@ -477,3 +503,118 @@ def test_the_calls_that_share_a_key_count_once(bench):
 
     assert analysis.evidence.failed_attempts == 6
     assert [difference.count for difference in analysis.differences] == [2]
+
+
+@pytest.mark.parametrize(
+    ("work", "handler", "outcome"),
+    [
+        # Another way to do the same work.
+        ("post()", "post('second/charges')", "undecided"),
+        ("post()", "post('failover')", "undecided"),
+        ("post()", "post('second/charges', reason='the first one failed')", "undecided"),
+        ("post()", "log('failed'); post('alerts'); post('second/charges')", "undecided"),
+        ("post(key='a')", "post('second/charges', key='b')", "undecided"),
+        ("post('sms')", "post('texts', status='pending')", "undecided"),
+        ("post('send')", "mail()", "undecided"),
+        ("post('alerts')", "post('second/alerts')", "undecided"),
+        ("mail()", "mail('Your order')", "undecided"),
+        ("mail('Payment failed')", "post('send', subject='Payment failed')", "undecided"),
+        ("mail()", "os.system('true')", "undecided"),
+        # A log, a report of the failure, or a call that cannot do that work.
+        ("post()", "log('failed')", "recovered"),
+        ("post()", "post('logs')", "recovered"),
+        ("post()", "post('billing/alerts')", "recovered"),
+        ("post()", "post('chat', text='The charge failed')", "recovered"),
+        ("post()", "mail('Look at this')", "recovered"),
+        ("post(key='a')", "post('again', key='a')", "recovered"),
+        ("mail()", "mail('Could not send it')", "recovered"),
+        ("mail()", "mail('Error')", "recovered"),
+    ],
+)
+def test_a_second_call_after_a_lost_answer_may_repeat_the_work(bench, work, handler, outcome):
+    evidence, usual = record_error(bench, f"try: {work} | except OSError: {handler}", "1 answer_lost")
+    assert judge_trial(evidence, usual).error.outcome == outcome
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        "for name in ('first', 'second'): |   with suppress(OSError): return post(name + '/charges')",
+        "for name in ('first', 'second'): |   with suppress(OSError): return post(name + '/charges', key=name)",
+        "with suppress(OSError): return post() | post('second/charges')",
+    ],
+)
+def test_a_failover_outside_an_except_block_is_never_harmless(bench, code):
+    assert judge_trial(*record_error(bench, code, "1 answer_lost")).error.outcome in ("repeated", "undecided")
+
+
+IMPORT = """upload = pathlib.Path(get_id() + '.upload') | try: |   {start} |   mail() |   {end} |   become('done') | \
+except Exception as error: update('state = :state, receipt = :why', state='failed', why=repr(error)) | {after}"""
+REMOVE = "upload.unlink(missing_ok=True)"
+IF_NEW = "if read('state') != 'new': return |   "
+TAKE, FREE = "update('worker = 1')", "update('worker = NULL')"
+
+
+@pytest.mark.parametrize(
+    ("start", "end", "after", "outcome"),
+    [
+        # Progress, under any name.
+        ("update('progress = 10'); upload.read_text()", "update('progress = 100')", REMOVE, "recorded"),
+        ("upload.read_text(); update('points = 10')", "update('points = 100')", REMOVE, "recorded"),
+        (IF_NEW + "update('step = 1')", "update('step = NULL')", "pass", "recorded"),
+        (IF_NEW + "store.set('progress:' + get_id(), 1)", "store.delete('progress:' + get_id())", "pass", "recorded"),
+        # The rerun gets past the claim, and misses its upload.
+        (f"{TAKE}; upload.read_text()", FREE, REMOVE, "recorded"),
+        # It misses its upload before the claim.
+        ("upload.read_text(); assert lock()", "unlock()", REMOVE, "undecided"),
+        # The claim turns it away, in silence or with an error.
+        (f"if read('worker'): return |   {TAKE}", FREE, REMOVE, "stuck"),
+        (f"assert not read('worker'); {TAKE}", FREE, "pass", "stuck"),
+        ("assert lock()", "unlock()", REMOVE, "stuck"),
+    ],
+)
+def test_a_recorded_failure_is_stuck_only_if_a_claim_turns_the_rerun_away(bench, start, end, after, outcome):
+    code = IMPORT.format(start=start, end=end, after=after)
+    assert judge_trial(*record_error(bench, code, "2 refused", with_rerun=True)).error.outcome == outcome
+
+
+SESSION = """import sqlalchemy as sa, sqlalchemy.orm as orm | class Order: pass | \
+table = sa.Table('orders', sa.MetaData(), sa.Column('id', sa.Text, primary_key=True), sa.Column('state', sa.Text)) | \
+orm.registry().map_imperatively(Order, table) | \
+db = orm.Session(sa.create_engine('sqlite:///shop.db', poolclass=sa.NullPool)) | \
+try: db.get(Order, get_id()).state = 'done'; db.commit() | except Exception: | """
+MARK = "db.query(Order).filter_by(id=get_id()).one().state = 'failed'; db.commit()"
+HANDLE = "try: post() | except OSError as error: | "
+
+
+@pytest.mark.parametrize(
+    ("code", "exception"),
+    [
+        (SESSION + f"  with suppress(Exception): {MARK}  # here | db.close()", "InvalidRequestError"),
+        (SESSION + f"  try: {MARK}  # here |   except sa.exc.SQLAlchemyError: db.close()", "InvalidRequestError"),
+        (HANDLE + "  try: update('typo = 1')  # here |   except: pass", "OperationalError"),
+        ("def mark(): |   with suppress(Exception): {}[1]  # here | " + HANDLE + "  mark()", "KeyError"),
+        ("with suppress(Exception): |   try: post() |   except OSError as error: error.code  # here", "AttributeError"),
+        # The handler works, expects its error, or raises on purpose.
+        (SESSION + f"  with suppress(Exception): db.rollback(); {MARK}", ""),
+        (HANDLE + "  with suppress(AttributeError): error.code", ""),
+        (HANDLE + "  with suppress(Exception): os.remove('draft')", ""),
+        (HANDLE + "  with suppress(Exception): raise ValueError", ""),
+    ],
+)
+def test_a_handler_that_hides_its_own_failure_is_the_line_to_fix(bench, code, exception):
+    evidence, usual = record_error(bench, code, "1 refused")
+    row = judge_trial(evidence, usual)
+
+    assert row.error.callback_exception.rpartition(".")[2] == exception
+    assert any(finding.remedy.value == "fix_handler" for finding in row.findings) is bool(exception)
+    if exception:
+        file, _colon, line = row.error.failed_handler.partition(":")
+        assert (bench.folder / file).read_text().splitlines()[int(line) - 1].endswith("# here")
+    assert bench.send(bench.write("import sys; assert not sys.gettrace()")).get(timeout=60).get("error") is None
+
+
+def test_a_column_that_is_declared_work_counts_no_attempts(bench):
+    evidence, usual = record_error(bench, "update('attempts = attempts + 1') | post()", "retried 2 refused")
+    declared = Declarations(treatments={"sql orders.attempts": "work"})
+    assert judge_trial(evidence, replace(usual, declared=declared)).error.outcome == "repeated"

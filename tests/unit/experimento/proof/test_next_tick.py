@@ -154,6 +154,11 @@ def test_a_blocked_proof_waits_one_short_interval_for_a_dated_claim(claim, inter
     assert (predicted.seconds if predicted else 0) == wait
 
 
+def test_a_dated_claim_lasts_until_the_last_of_two_equal_releases():
+    _evidence, usual = make_trial([stamp(CLAIM, "since"), RELEASE, MAIL, RELEASE, PING], [])
+    assert find_dated_claim(usual, 60).held_sites == {MAIL.site, RELEASE.site}
+
+
 def test_a_time_that_the_release_clears_is_a_dated_claim_by_itself():
     take = change_rows("leases", ("digest", {"started_at": NULL}, {"other": 0}))
     take = take._replace(changes=[take.changes[0]._replace(after={"started_at": ()}, leases={"started_at": 0})])

@@ -5,8 +5,11 @@ from unittest.mock import MagicMock
 
 import pytest
 
+from celery_accounting.effects.record import Action
 from celery_accounting.event import Event, Kind
+from celery_accounting.faults import FaultEvent, FaultEventKind
 from experimento.account.outcomes import Ending, Outcome
+from experimento.causes.trials import Trial
 from experimento.proof.estimate import describe_countdowns
 from experimento.proof.inject.crasher import CrashContext, Crasher
 from experimento.proof.judge.uncrashed import UncrashedRequest
@@ -91,3 +94,13 @@ def test_only_a_slow_countdown_is_announced():
     (warning,) = describe_countdowns({"shop.remind": 59.9, "shop.mail": 1.0})
     assert "shop.remind" in warning
     assert "1 min" in warning
+
+
+@pytest.mark.parametrize("library_attempts", [1, 3])
+def test_a_hurried_retry_may_meet_an_expired_lock_also_after_the_retries_of_a_library(library_attempts):
+    lock = call("redis", "SET lock:*", Action.SET, expiry=60)
+    evidence, usual = make_trial([lock, call("http", "POST bank/orders", line=2)], [lock], Trial.TASK_ERROR)
+    outage = [FaultEvent("", FaultEventKind.INJECTED, detail="one call")] * library_attempts
+    evidence = replace(evidence, fault_log=[*outage, FaultEvent("", FaultEventKind.HURRIED, seconds=180)])
+
+    assert judge_trial(evidence, usual).outcome is CrashOutcome.UNKNOWN

@@ -1,0 +1,91 @@
+"""Find the calls with which a handler may do again what a failed call has already done.
+
+The first provider makes a charge, and its answer is lost. The handler then asks a second provider. Each line runs only
+once, so no count shows the repeat. Only the services know what the two calls did, so the result is undecided.
+"""
+
+from celery_accounting.effects.parts import FAILURE, SETBACK
+from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.judge.model import Analysis
+from experimento.proof.model.names import Guess
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.recording import has_idempotency_key
+
+
+def list_second_calls(analysis: Analysis) -> list[EffectDifference]:
+    """Return a doubt for each call of a handler that may repeat the work of the call that failed."""
+    failed = analysis.failed_effect
+    if failed.kind.is_store or not analysis.point.lets_effect_happen:
+        return []
+    applied_calls = [effect for effect in analysis.own_effects if effect.site == failed.site]
+    doubts = (
+        EffectDifference(
+            Deviation.UNSEEN,
+            analysis.point.task,
+            call.kind,
+            call.target,
+            call.where,
+            doubt=Doubt.SECOND_CALL,
+            own_line=call.own_line,
+        )
+        for call in analysis.handling.calls
+        if any(_may_repeat(call, first, analysis) for first in applied_calls)
+    )
+    return list(dict.fromkeys(doubts))
+
+
+def is_sent_to_log(call: Effect, work: Effect | EffectDifference) -> bool:
+    """Return whether a call goes to an address such as `/alerts` or `/logs`, and the work itself does not."""
+    if call.kind is not EffectKind.HTTP:
+        return False
+    return Guess.LOG_ADDRESS.fits(call.target) and not Guess.LOG_ADDRESS.fits(work.target)
+
+
+def _may_repeat(call: Effect, first: Effect, analysis: Analysis) -> bool:  # noqa: PLR0911 - one per rule
+    """Return whether a handler's call may do the same work as the `first` one, which took effect."""
+    is_usual_target = any(usual.target == call.target for usual in analysis.usual_effects)
+    if analysis.declared.find_treatment(call.kind, call.target) == "bookkeeping":
+        return False
+    if call.kind is EffectKind.PUBLISH:  # a task that ran is judged by its own calls
+        return not _has_run(call.target, analysis)
+    if first.kind is EffectKind.PUBLISH and not is_usual_target:  # only doing that task's work in place repeats it
+        return False
+    if not call.kind.is_seen:
+        # `sendmail` may send the mail again. The task's usual driver does not, nor does code that then gives up.
+        return not (is_usual_target or analysis.evidence.failure)
+    if analysis.is_payment(first) and call.kind is EffectKind.MAIL:
+        return False
+    if has_idempotency_key(call) and call.item == first.item:  # the same service got the same key
+        return False
+    return not (_is_reversal(call, first) or _reports_failure(call, first, analysis))
+
+
+def _has_run(task: str, analysis: Analysis) -> bool:
+    observation = analysis.evidence.observation
+    return observation is not None and task in observation.count_runs(observation.own_tasks)
+
+
+def _is_reversal(call: Effect, first: Effect) -> bool:
+    """Return whether a call refunds, cancels or deletes something, and the first one does not."""
+
+    def takes_back(effect: Effect) -> bool:
+        return effect.action is Action.REMOVE or Guess.REVERSAL.fits(f"{effect.target} {effect.payment_word}")
+
+    return takes_back(call) and not takes_back(first)
+
+
+def _reports_failure(call: Effect, first: Effect, analysis: Analysis) -> bool:
+    """Return whether a call's address or its words show that it only tells someone of the failure."""
+    if is_sent_to_log(call, first):
+        return True
+    if analysis.is_payment(call) and analysis.is_payment(first):  # a second charge may say "primary failed"
+        return False
+    has_every_word = set(first.content).issubset(call.content)
+    if call.kind is EffectKind.MAIL and has_every_word:  # the same recipient gets "Your receipt (HTML failed)"
+        return False
+    # If the work itself says "payment failed", that word tells nothing.
+    new_signs = call.parts.keys() - first.parts.keys()
+    if FAILURE in new_signs:
+        return True
+    # "Could not send the receipt" is an alert's subject. But `"status": "pending"` may be in any provider's body.
+    return call.kind is EffectKind.MAIL and SETBACK in new_signs
