@@ -19,18 +19,14 @@ from experimento.proof.model.recording import list_effects
 
 MEASURED = "measured_tasks"
 _SENTENCES = {
-    MEASURED: N_("Para que la gravedad no dependa de la velocidad de esta máquina, ponga en `[app]`:"),
+    MEASURED: N_("Medido en esta máquina. Para fijar la gravedad, ponga en `[app]`:"),
     "ran_long": N_("En `brief_tasks`, pero tardó 1 s o más: {tasks}."),
-    "quick_mocks": N_(
-        "Cuenta como breve, pero llama a un servicio o a un programa: {tasks}. Si el real es más lento, va en "
-        "`long_tasks`."
-    ),
-    "guessed_payment": N_("Parecen pagos. Si alguno no lo es, ponga su línea en `[app]`:"),
-    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si alguno no lo es, ponga su línea en `[app]`:"),
-    "guessed_work": N_("No parecen pagos. Si alguno lo es, ponga su línea en `[app]`:"),
+    "quick_mocks": N_("Breve aquí, pero llama al exterior: {tasks}. Si es lenta en producción, va en `long_tasks`."),
+    "guessed_payment": N_("Parecen pagos. Si no, ponga en `[app]`:"),
+    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si no, ponga en `[app]`:"),
+    "guessed_work": N_("No parecen pagos. Si lo son, ponga en `[app]`:"),
     "guessed_column": N_(
-        "Parecen guardar un fallo, la hora de un reintento o la de la última escritura. Si alguna columna guarda "
-        "otra cosa, ponga su línea en `[app]`:"
+        "Parecen guardar un fallo, o la hora de un reintento o de una escritura. Si no, ponga en `[app]`:"
     ),
 }
 _COLUMN_GUESSES = (Guess.FAILURE, Guess.RETRY_TIME, Guess.LAST_WRITE)

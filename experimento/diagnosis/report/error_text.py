@@ -50,9 +50,8 @@ from experimento.proof.wording import (
 _BRIEF_LINES = 4  # the source lines that a terminal shows of one list
 _CONSEQUENCES = {
     Diagnosis.RETRY_REPEATS: N_("Tras un error, un reintento hace de nuevo lo que ya había ocurrido."),
-    Diagnosis.ERROR_SWALLOWED: N_("El código informa de un éxito, aunque el efecto nunca ocurre."),
+    Diagnosis.ERROR_SWALLOWED: N_("El código informa de un éxito, aunque falta trabajo."),
     Diagnosis.RETRY_SKIPS: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
-    Diagnosis.STUCK_AFTER_ERROR: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
     Diagnosis.ERROR_HALF_DONE: N_("Una parte del trabajo queda hecha, y nada reintenta el resto."),
     Diagnosis.ERROR_UNRETRIED: N_("La tarea falla, y nada la reintenta ni registra su fallo."),
 }
@@ -147,8 +146,8 @@ def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:
 
 def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
     """Say what the application did about the errors among some harms."""
-    causes = dict.fromkeys(harm.cause for harm in harms if not harm.is_published_twice)
-    sentences = [_(_CONSEQUENCES[cause]) for cause in causes if cause in _CONSEQUENCES]
+    consequences = dict.fromkeys(_describe_consequence(harm) for harm in harms if not harm.is_published_twice)
+    sentences = [sentence for sentence in consequences if sentence]
     failures = {harm.failed_handler: harm.error for harm in harms if harm.error and harm.failed_handler}
     sentences += map(describe_failed_handler, failures.values())
     raised = [harm for harm in harms if harm.kind in (HarmKind.HALF_DONE, HarmKind.UNRETRIED)]
@@ -163,6 +162,29 @@ def describe_error_consequences(harms: Sequence[Harm]) -> list[str]:
             )
         )
     return sentences
+
+
+def _describe_consequence(harm: Harm) -> str:
+    """Return a sentence such as "Part of the work is done, and nothing retries the rest"; "" if its cause has none."""
+    if harm.kind is HarmKind.STUCK:
+        return describe_stuck_work(harm)
+    has_next_tick = harm.row is not None and harm.row.next_tick is not None
+    if has_next_tick and harm.kind in (HarmKind.SKIPPED, HarmKind.HALF_DONE):  # the tick took the place of a retry
+        return _("El siguiente tic no termina el trabajo.")
+    return _(_CONSEQUENCES[harm.cause]) if harm.cause in _CONSEQUENCES else ""
+
+
+def describe_stuck_work(harm: Harm) -> str:
+    """Return "The task gives up, and running it again does not finish the work", or the part of it that was seen.
+
+    A task that waits for its own lock never gives up, and work that a sweeper has closed may never run again.
+    """
+    row = harm.row
+    if row and row.error and (row.error.rerun_at or row.next_tick):
+        if row.error.failure:
+            return _("La tarea se rinde, y ejecutarla otra vez no termina el trabajo.")
+        return _("Ejecutar la tarea otra vez no termina el trabajo.")
+    return _("El trabajo queda sin terminar.")
 
 
 def list_error_lines(harms: Sequence[Harm]) -> list[str]:

@@ -13,7 +13,7 @@ from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import format_count, format_fact
 from experimento.causes.model import Fact
-from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport
 from experimento.diagnosis.ranking import RankedFinding
 from experimento.diagnosis.report.error_text import (
     describe_error_consequences,
@@ -57,7 +57,8 @@ def explain_finding(finding: RankedFinding, report: DiagnosisReport) -> list[Tex
             sentences.append(explain_risk(risk))
     sentences += _describe_consequences(after_crash)
     sentences += describe_error_consequences(after_error)
-    if after_crash and not after_error:
+    has_tried_every_gap = not (report.omitted_trials or report.has_note(*ENDED_EARLY))
+    if after_crash and not after_error and has_tried_every_gap:
         sentences += _describe_only_gap(finding)
     sentences += _describe_keys(finding)
     sentences += _list_evidence(finding, after_crash + after_error)
@@ -168,11 +169,8 @@ def _choose_consequence(harm: Harm) -> str:
 
 def _describe_only_gap(finding: RankedFinding) -> Iterator[str]:
     """Yield "It takes a crash just before: write to orders", if all the crashes behind a repeat came there."""
-    first_harm, *other_harms = finding.harms
-    if not first_harm.is_repeat:
-        return
-    gap = first_harm.gap
-    if gap and all(harm.gap == gap for harm in other_harms):
+    gap = next((harm.gap for harm in finding.harms if harm.is_repeat), None)
+    if gap and all(harm.gap == gap for harm in finding.harms):
         yield _("Solo ocurre si la caída llega justo antes de: {effect}.", effect=describe_effect(gap.kind, gap.target))
 
 

@@ -401,7 +401,7 @@ def _explain_rating(rating: Rating) -> str:
 def _describe_triggers(finding: RankedFinding) -> str:
     """Return the text after "Triggers:", such as "publication of store.charge (answer lost once); 2 crashes (…)".
 
-    Return "" for a single fault, which the story already names. Overlaps are not listed.
+    Return "" for a single fault, which the story already names.
     """
     harms_worst_first = [*finding.worst_harms, *finding.harms]
     points = dict.fromkeys(harm.trigger for harm in harms_worst_first if harm.row)
@@ -419,6 +419,8 @@ def _describe_triggers(finding: RankedFinding) -> str:
         victims = ", ".join(dict.fromkeys(_(point.trial.spec.title) for point in crashes))
         total = ngettext("{n} caída", "{n} caídas", len(crashes), n=count(len(crashes)))
         triggers.append(f"{total} ({victims})")
+    if overlaps := sum(point.trial.spec.is_overlap for point in points):
+        triggers.append(ngettext("{n} solape", "{n} solapes", overlaps, n=count(overlaps)))
     return f"{'; '.join(triggers)}." if triggers else ""
 
 

@@ -10,7 +10,6 @@ from comun.i18n.language import _, ngettext
 from experimento.causes.model import Fact
 from experimento.diagnosis.model import (
     NO_WEB_ERRORS,
-    Acceptance,
     DiagnosisReport,
     RiskState,
     choose_exit_code,
@@ -92,7 +91,7 @@ def _list_exclusions(report: DiagnosisReport, findings: Sequence[RankedFinding])
     low = sum(finding.severity is Severity.LOW for finding in findings)
     if low:  # "2 low ones do not count"
         yield ngettext("{n} leve no cuenta", "{n} leves no cuentan", low, n=count(low))
-    if accepted := len(_list_used_tables(report)):  # "2 accepted outcomes"
+    if accepted := _count_accepted_outcomes(report):  # "2 accepted outcomes"
         yield ngettext("{n} resultado aceptado", "{n} resultados aceptados", accepted, n=count(accepted))
     if omitted := report.omitted_trials:  # "30 rare faults were left out"
         yield ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted))
@@ -131,17 +130,12 @@ def _summarize_risks(report: DiagnosisReport) -> str:
 
 def _describe_no_risk(report: DiagnosisReport) -> str:
     """Return the verdict of a diagnosis that passed, with what that rests on."""
-    # Two tables that accept a task's repeats, one for its mail and one for its charge, count as one outcome.
-    accepted = {
-        (table.task, table.outcome, table.before, table.errors, table.overlaps, table.kind, table.risk)
-        for table in _list_used_tables(report)
-    }
-    if accepted:  # "No risk, except 2 accepted outcomes"
+    if accepted := _count_accepted_outcomes(report):  # "No risk, except 2 accepted outcomes"
         return ngettext(
             "Ningún riesgo, salvo {n} resultado aceptado",
             "Ningún riesgo, salvo {n} resultados aceptados",
-            len(accepted),
-            n=count(len(accepted)),
+            accepted,
+            n=count(accepted),
         )
     relies_on_witnesses = any(not row.is_compared for row in report.crashes if row.outcome is CrashOutcome.RAN_TWICE)
     if relies_on_witnesses:  # "No risk: some crashes repeat a task, and the witnesses count one effect"
@@ -151,9 +145,17 @@ def _describe_no_risk(report: DiagnosisReport) -> str:
     return _("Ningún riesgo en los ajustes")  # "No risk in the settings"
 
 
-def _list_used_tables(report: DiagnosisReport) -> list[Acceptance]:
-    """Return the `[[accept]]` tables that covered a trial's harm or a risk of the settings."""
-    return [table for table in report.acceptances if table.count or table.risks]
+def _count_accepted_outcomes(report: DiagnosisReport) -> int:
+    """Return the number of outcomes for which an `[[accept]]` table covered a trial's harm or a risk of the settings.
+
+    Two tables that accept a task's repeats, one for its mail and one for its charge, count as one outcome.
+    """
+    used_tables = [table for table in report.acceptances if table.count or table.risks]
+    outcomes = {
+        (table.task, table.outcome, table.before, table.errors, table.overlaps, table.kind, table.risk)
+        for table in used_tables
+    }
+    return len(outcomes)
 
 
 def _count_doubts_without_risk(report: DiagnosisReport) -> int:

@@ -6,6 +6,7 @@ did not decide, accepted or ignored is neither fixed nor new.
 """
 
 from collections.abc import Hashable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from itertools import compress
 
 from comun.i18n.language import _
@@ -51,13 +52,26 @@ def _list_fixed(old_findings: Sequence[RankedFinding], present: "_Search", gone_
         label = _name_progress(finding, present)
         if not label:
             continue
-        # Code that no longer sends its mail has no error to swallow either. That is no fix.
-        if gone_effects & _name_effects(finding.effects):
-            continue
+        has_changed_setting = any(not risk.diagnosis.cause.is_observed for risk in finding.risks)
+        if gone_effects & _name_effects(finding.effects) and not has_changed_setting:
+            remaining = replace(finding, harms=[harm for harm in finding.harms if _can_recur(harm, gone_effects)])
+            if not (remaining.harms and _name_progress(remaining, present)):
+                continue
+            label = _("Corregido en parte")
         if _are_only_doubts_gone(finding, present):  # "Was undecided, and did not recur"
             yield _make_line(Tone.NEUTRAL, _("Estaba sin decidir, y no se ha repetido"), summarize_finding(finding))
         else:
             yield _make_line(Tone.GOOD, label, summarize_finding(finding))
+
+
+def _can_recur(harm: Harm, gone_effects: set[str]) -> bool:
+    """Return whether the request still has the effect that a harm's fault hit, and some effect that it harmed.
+
+    Code that no longer sends its mail has no error to swallow either. That is no fix.
+    """
+    if harm.gap and name_effect(harm.gap.kind, harm.gap.target) in gone_effects:
+        return False
+    return bool(_name_effects(harm.effects) - gone_effects)
 
 
 def _name_progress(finding: RankedFinding, present: "_Search") -> str:

@@ -100,30 +100,21 @@ SENTENCES = {
         "Los caminos del código que esta petición no recorre, las peticiones simultáneas, el contenido de los "
         "archivos, y los valores que cambian en cada petición."
     ),
-    "no_errors": N_(
-        "Lo que hace el código cuando un efecto falla, como un reintento tras un timeout. Añada `--errors`, o ponga "
-        "`errors = true` en `[app]`."
-    ),
+    "no_errors": N_("Los errores y sus reintentos. Añada `--errors`."),
     "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
     "low_overlaps": N_(
         "Los solapes, porque aquí ninguno puede ser grave: cada tarea se publica una vez, o su intervalo supera los 15 "
         "min y mil veces su duración. Para probarlos, quite `--severity high`."
     ),
-    "shared_deploys": N_(
-        "Un despliegue durante cada tarea breve. Las que tienen el mismo trabajador y los mismos ajustes comparten "
-        "uno, que dejó terminar a su tarea. Para probar cada una, quite `--severity high`."
-    ),
-    "shared_holds": N_(
-        "El tic siguiente en cada pausa de una tarea hija. Las pausas comparten un ensayo mientras sigue en pie la "
-        "reserva que dejó sin trabajo a ese tic. Para probar cada una, quite `--severity high`."
-    ),
+    "shared_deploys": N_("Un despliegue durante cada tarea breve: con `--severity high`, comparten uno."),
+    "shared_holds": N_("El tic siguiente en cada pausa de una tarea hija: con `--severity high`, comparten un ensayo."),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),
     "no_injection": N_(
         "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
         "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "
         "`[[process]]`."
     ),
-    "no_crashes": N_("Las caídas de los procesos. Añada `--prove` para provocarlas."),
+    "no_crashes": N_("Las caídas de los procesos. Añada `--prove`."),
     "unmarked_web": N_(
         "Los errores del servidor web: `{name}` no reconoció la petición de la prueba. Hacen falta celery_accounting "
         "1.8 o posterior, un framework que este conozca, un `[put]` por HTTP, y que ningún proxy quite la cabecera "
@@ -131,8 +122,8 @@ SENTENCES = {
     ),
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
     "late_sweepers": N_(
-        "Si una tarea periódica ({tasks}) recupera más tarde el trabajo perdido. Para que la prueba lo vea, ejecútela "
-        "cada pocos segundos, y reduzca también a segundos la antigüedad que espera."
+        "Si una tarea periódica ({tasks}) recupera el trabajo perdido. Reduzca a segundos su intervalo y la "
+        "antigüedad que espera."
     ),
     "no_expiry": N_(
         "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "
@@ -170,27 +161,15 @@ SENTENCES = {
     ),
     "follows_crash": N_("La primera petición tras la caída «{point}», que salió mal cada vez: {why}"),
     "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),
-    "no_web_gap": N_(
-        "Las caídas del servidor web: `{name}` no tiene, en todas las peticiones, dos efectos entre los que provocar "
-        "una. Una transacción, como la de un outbox, cuenta como uno solo: ocurre entera o no ocurre. Los efectos de "
-        "`ignore_effects` no cuentan."
-    ),
+    "no_web_gap": N_("Las caídas del servidor web: `{name}` no tiene siempre dos efectos separados."),
     "other_process": N_("Las caídas de `{name}`, y los efectos que tiene tras cada petición: {lines}."),
     "each_call": N_(
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
         "diarios."
     ),
-    "no_publishers": N_(
-        "Los ajustes de los procesos que solo publican, como el servidor web: ninguno en marcha los ha registrado. Lo "
-        "hacen al publicar su primera tarea, con celery_accounting 1.7 o posterior."
-    ),
-    "other_publishers": N_(
-        "Los ajustes de los procesos que solo publican, salvo {publishers}. Cada uno los registra al publicar su "
-        "primera tarea."
-    ),
-    "ended_publishers": N_(
-        "Los ajustes de {publishers}, que ya no está en marcha o no se ve desde aquí, y no ha vuelto a publicar."
-    ),
+    "no_publishers": N_("Los ajustes de los procesos que solo publican: ninguno en marcha los ha registrado."),
+    "other_publishers": N_("Los ajustes de los procesos que solo publican, salvo {publishers}."),
+    "ended_publishers": N_("Los ajustes de {publishers}, que ya no está en marcha o no se ve desde aquí."),
     ENDED_UNCOMMITTED: N_(
         "Si `{task}` aún se publica antes del commit, como hizo en `{where}` un proceso que ya terminó. "
         "`diagnose --prove` lo comprueba."
@@ -199,9 +178,7 @@ SENTENCES = {
         "Las opciones de cada llamada (`countdown`, `eta`, `expires`, `time_limit`), salvo las ETA que muestran los "
         "diarios, y los ajustes de los procesos que solo publican."
     ),
-    "unmeasured": N_(
-        "La duración de {tasks}: ningún diario tiene una ejecución, y no hay límite de tiempo ni `[app] longest`."
-    ),
+    "unmeasured": N_("La duración de {tasks}. Ponga `[app] longest`."),
     "redis_servers": N_("El disco de Redis, sus réplicas, y otras aplicaciones que lo usen con un plazo más corto."),
     "rabbitmq_servers": N_(
         "El clúster de RabbitMQ, sus políticas y las colas quorum. Se supone un `consumer_timeout` de {timeout}."

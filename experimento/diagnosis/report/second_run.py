@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from celery_accounting.effects.record import EffectKind
 from comun.i18n.language import _
 from comun.text import clean
-from experimento.causes.catalogue import Remedy
+from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import warn_of_untried_run
 from experimento.diagnosis.model import DiagnosisReport, RiskVerdict, judge_risks
 from experimento.diagnosis.report.risk_text import format_task_names, is_patched, shorten_list
@@ -20,6 +20,7 @@ from experimento.proof.wording import describe_effect
 
 _MAX_TASKS = 5  # that one sentence names
 _MAX_EFFECTS = 3  # of each task
+_SHOWN_BY_SECOND_RUN = (Diagnosis.HALF_DONE, Diagnosis.RETRY_SKIPS)
 _AFTER_BODY = (CrashStep.FINISHED, CrashStep.STORED)
 
 
@@ -55,6 +56,7 @@ def _list_exposed_tasks(report: DiagnosisReport, verdicts: Iterable[RiskVerdict]
 def _warn(report: DiagnosisReport, tasks: Iterable[str]) -> str:
     """Name the tasks whose second run repeats an effect, and then those for which nothing rules that out."""
     repeating = []
+    inconclusive = []  # they ran again, but perhaps not through every effect
     untried = []
     unknown = []  # not even their effects are known
     for task in dict.fromkeys(filter(None, tasks)):
@@ -65,6 +67,8 @@ def _warn(report: DiagnosisReport, tasks: Iterable[str]) -> str:
             repeating.append(_name_effects(task, repeats))
         elif _is_second_run_harmless(rows, usual_effects):
             continue
+        elif any(map(_has_tried_second_run, rows)):
+            inconclusive.append(_name_effects(task, usual_effects))
         elif usual_effects:
             untried.append(_name_effects(task, usual_effects))
         else:
@@ -76,6 +80,13 @@ def _warn(report: DiagnosisReport, tasks: Iterable[str]) -> str:
             _(
                 "Una segunda ejecución repitió efectos, así que evite eso primero: {tasks}.",
                 tasks=_join(repeating),
+            )
+        )
+    if inconclusive:
+        sentences.append(
+            _(
+                "Las segundas ejecuciones probadas no descartan una repetición, así que compruébelo primero: {tasks}.",
+                tasks=_join(inconclusive),
             )
         )
     if untried or unknown:
@@ -104,6 +115,20 @@ def _has_run_again(row: CrashRow) -> bool:
         return True
     repeats = [effect for effect in row.effects if effect.deviation is Deviation.REPEATED]
     return any(effect.task == row.point.task and effect.target != failed.target for effect in repeats)
+
+
+def _has_tried_second_run(row: CrashRow) -> bool:
+    """Return whether a task ran again after its fault: by a tick, a retry, a redelivery or the proof's own rerun.
+
+    A run that its own `sent = 1` turns away repeats nothing, but it may do so once a remedy removes that mark.
+    """
+    if row.overlap:
+        return row.overlap.second_run is not SecondRun.REFUSED
+    if row.next_tick:
+        return True
+    if any(finding.diagnosis in _SHOWN_BY_SECOND_RUN for finding in row.findings):
+        return True
+    return row.error is not None and bool(row.error.rerun_at or row.error.skipped_wait)
 
 
 def _repeats_unnamed_effect(row: CrashRow) -> bool:

@@ -12,6 +12,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.trials import Trial
 from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.report.error_text import describe_stuck_work
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import EffectDifference, NextEffect, RequestEffect, Rival, list_lines, name_effect
@@ -69,7 +70,6 @@ _REACTIONS = {
     HarmKind.REPEATED: N_("Sigue un reintento."),
     HarmKind.SWALLOWED: N_("El código sigue adelante, e informa de un éxito."),
     HarmKind.SKIPPED: N_("El reintento informa de un éxito sin hacer lo que faltaba."),
-    HarmKind.STUCK: N_("La tarea se rinde, y ejecutarla otra vez no termina el trabajo."),
     HarmKind.HALF_DONE: N_("Nada reintenta el resto ni deshace lo hecho."),
     HarmKind.UNRETRIED: N_("Nada la reintenta ni registra su fallo."),
 }
@@ -165,6 +165,18 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect, report: Diagnosi
         if harm.kind is HarmKind.SWALLOWED:
             yield _(_REACTIONS[harm.kind])
         yield _tell_next_tick(harm, harm.row.next_tick)
+    else:
+        yield from _tell_reaction(harm)
+
+
+def _tell_reaction(harm: Harm) -> Iterator[str]:
+    """Yield what followed an error in a task without a next tick, such as "A retry follows"."""
+    error = harm.error
+    has_failed_at_once = bool(error and error.failure and not error.skipped_wait)
+    if harm.kind is HarmKind.STUCK:
+        yield describe_stuck_work(harm)
+    elif harm.is_repeat and has_failed_at_once:  # no retry was seen, so a sweeper may have published it again
+        yield _("El trabajo se ejecuta otra vez.")
     elif harm.kind in _REACTIONS:
         yield _(_REACTIONS[harm.kind])
 

@@ -11,13 +11,17 @@ from experimento.causes.catalogue import Diagnosis, Remedy
 from experimento.causes.findings import Finding, describe_finding
 from experimento.causes.model import Fact
 from experimento.diagnosis import history
-from experimento.diagnosis.model import StoppedProcess, choose_exit_code
+from experimento.diagnosis.model import Acceptance, StoppedProcess, choose_exit_code
 from experimento.diagnosis.patch import Patch, Snippet
+from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.report import render
+from experimento.diagnosis.report.finding_facts import explain_finding
 from experimento.diagnosis.report.second_run import warn_before_remedy
 from experimento.diagnosis.stopped import list_stopped_processes
 from experimento.exits import Exit
+from experimento.output.document import to_plain
 from experimento.proof.judge.row_harms import add_error_doubt
+from experimento.proof.model.harm import HarmKind
 from experimento.proof.model.points import Deviation, EffectDifference
 from experimento.proof.model.row import CrashOutcome, ErrorOutcome
 from experimento.proof.results import ProofResults
@@ -33,6 +37,7 @@ STOPPED = StoppedProcess("worker", WHY, "exec celery -A shop worker")
 PATCH = Patch((Snippet(Fact("in_app"), ("app.conf.task_acks_late = True",)),))
 SEEN = "A second run repeated effects, so prevent that first: "
 UNTRIED = "A second run was not tried or was undecided, so first check that it repeats no effect: "
+TRIED = "The second runs that were tried do not rule out a repeat, so check that first: "
 UNSEEN_MAIL = EffectDifference(Deviation.UNSEEN, "work", BODY[2].kind, BODY[2].target, BODY[2].where)
 DOUBT = add_error_doubt(replace(fail(1, ErrorOutcome.UNDECIDED), effects=(UNSEEN_MAIL,)))
 HARMLESS_CRASH = replace(crash(BODY, len(BODY)), outcome=CrashOutcome.RAN_TWICE, is_counted=True)
@@ -104,7 +109,8 @@ def test_late_acknowledgement_is_advised_after_what_a_second_run_does(row, warni
         (crash(BODY, 2, repeated=BODY[:2]), SEEN),
         (fail(0, ErrorOutcome.REPEATED, fault=Fault.ANSWER_LOST, repeated=BODY[:1]), UNTRIED),  # the client's own retry
         (replace(HARMLESS_CRASH, is_counted=False), UNTRIED),
-        (fail(0, ErrorOutcome.RECOVERED, fault=Fault.ANSWER_LOST, skipped_wait=180), UNTRIED),  # only the first effect
+        (crash(BODY, 2, missing=BODY[2:]), TRIED),  # its redelivery was turned away
+        (fail(0, ErrorOutcome.RECOVERED, fault=Fault.ANSWER_LOST, skipped_wait=180), TRIED),  # only the first effect
     ],
 )
 def test_only_a_remedy_that_runs_the_task_again_has_a_warning(row, start):
@@ -122,3 +128,79 @@ def test_an_account_warns_before_late_acknowledgement():
 def test_a_finding_shows_every_line_from_the_task_to_its_call(tmp_path):
     diagnosis = load_recording("bugs/inspire_drain_before_commit-buggy", tmp_path).replay()
     assert "bug.py:65 → bug.py:51 → bug.py:40" in render_in_english(diagnosis)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "races/batch-keeps_its_claim",  # its next tick ran
+        "bugs/turnout_welcome_sms-buggy",  # the proof ran it again
+    ],
+)
+def test_a_second_run_that_was_turned_away_is_not_called_untried(tmp_path, name):
+    text = render_in_english(load_recording(name, tmp_path).replay())
+    assert "does not finish the work" in text
+    assert f"Remedy: {TRIED}" in text
+
+
+@pytest.mark.parametrize(
+    ("result", "sentence"),
+    [
+        ({"failure": "OSError", "rerun_at": 1}, "The task gives up, and running it again does not finish the work."),
+        ({"rerun_at": 1}, "Running the task again does not finish the work."),  # it caught the error
+        ({"attempts": 25}, "The work stays unfinished."),  # it never stopped retrying
+    ],
+)
+def test_stuck_work_is_said_to_give_up_and_run_again_only_if_it_did(result, sentence):
+    text = render_in_english(judge_errors([fail(2, ErrorOutcome.STUCK, missing=BODY[2:], **result)]))
+    assert sentence in text
+    assert ("gives up" in text) is ("failure" in result)
+
+
+def test_a_call_that_took_effect_is_not_said_never_to_happen():
+    row = fail(0, ErrorOutcome.SWALLOWED, fault=Fault.ANSWER_LOST, missing=BODY[1:])
+    assert "The code reports success, although work is missing." in render_in_english(judge_errors([row]))
+
+
+def test_what_a_tick_or_a_sweeper_did_is_not_put_down_to_a_retry(tmp_path):
+    ticked = replace(load_recording("races/batch-added_at_end", tmp_path).replay(), is_high_only=False)
+    assert "The retry reports success" not in render_in_english(ticked)
+    swept = fail(1, ErrorOutcome.REPEATED, repeated=BODY[:1], failure="OSError")
+    assert "The work runs again. So " in render_in_english(judge_errors([swept]))
+
+
+def test_both_headlines_count_the_same_accepted_outcomes():
+    tables = tuple(Acceptance("work", "effect_twice", "ok", (effect,), count=1) for effect in ("mail", "sql orders"))
+    diagnosis = replace(judge_errors([RECOVERED]), acceptances=tables)
+    assert "except 1 accepted outcome " in render_in_english(diagnosis)
+    assert "; 1 accepted outcome " in render_in_english(replace(diagnosis, is_high_only=True))
+
+
+def test_the_triggers_list_the_overlaps_that_they_count(tmp_path):
+    diagnosis = load_recording("races/overlap-reminder", tmp_path).replay()
+    harmful = [row for row in diagnosis.overlap_rows if row.diagnoses]
+    assert f"Triggers: {len(harmful)} overlaps." in render_in_english(diagnosis)
+
+
+def test_one_vanished_effect_does_not_hide_that_the_others_are_fixed():
+    before = judge_errors([fail(1, ErrorOutcome.HALF_DONE, missing=BODY[1:3])])
+    without_mail = replace(judge_errors([RECOVERED]), request_effects=(*BODY[:2], *BODY[3:]))
+    text = render_in_english(without_mail, before)
+    assert "No longer happens in any request: mail" in text
+    assert "Partly fixed: a single error leaves the work half done" in text
+
+
+def test_the_only_gap_is_named_in_any_order_and_only_if_the_others_were_tried():
+    diagnosis = judge_errors([crash(BODY, 1, repeated=BODY[:1])])
+    (finding,) = rank_findings(diagnosis)
+    (repeat,) = finding.harms
+    loss = replace(repeat, kind=HarmKind.LOST)
+
+    def names_gap(harms, **changes):
+        with use_language("en"):
+            facts = explain_finding(replace(finding, harms=harms), replace(diagnosis, **changes))
+        return "just before" in to_plain(facts)
+
+    assert names_gap([repeat, loss])
+    assert names_gap([loss, repeat])
+    assert not names_gap([repeat], omitted_trials=3)
