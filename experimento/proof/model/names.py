@@ -16,7 +16,7 @@ class Guess(Enum):
     # The addresses that a handler calls.
     REVERSAL = r"refund|reembols|cancel|revers|rollback|(?<![a-z])(?:void|undo|anul)"
     LOG_ADDRESS = r"""
-        alert | alarm | incident | pagerduty | opsgenie | bitacora
+        alert | alarm | incident | pagerduty | opsgenie | slack | bitacora
         | (?<![a-z]) (?:logs?|logging|audit|metrics?|errors?|errores|fail(?:ed|ures?)?|fallos?) (?![-_]?over|[a-z])
     """
 
