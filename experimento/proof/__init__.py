@@ -11,6 +11,7 @@ Terms (`celery_accounting.effects` defines effect, operation and site):
 
 - trial: one request with one fault. `Trial` is the kind of that fault.
 - baseline: a request without a fault. "Usual" means "as in the baselines".
+- control: a request without a fault after the last trial, which shows whether a value varies by itself.
 - gap: the moment just before an effect, at which a crash leaves the work half done.
 - relay: a process or periodic task that publishes a request's task later, as from an outbox. A sweeper does the work
   that a task left undone.

@@ -2,7 +2,7 @@
 
 `observe` records the effects, and `judge` decides what the differences mean. `request` is the entry point. `actors` and
 `sharing` select the request's own effects, by the `patterns` of its usual work. `comparison` then counts them, with
-`rows` for SQL and `files` for files.
+`rows` for SQL and `files` for files. `variation` finds the values on which the baselines agree only by chance.
 
 - A *baseline* is a request that was recorded without a fault. *Usual* means "as in the baselines".
 - An effect's *owner* is the task that had it, the web server, or a *relay*: another process, such as an outbox's.

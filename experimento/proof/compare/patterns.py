@@ -200,11 +200,13 @@ class Pattern:
 class Patterns:
     """The patterns of a request's work."""
 
-    def __init__(self, baselines: Sequence[Recording], *, is_prepared: bool = False) -> None:
+    def __init__(
+        self, baselines: Sequence[Recording], variants: Sequence[Recording] = (), *, is_prepared: bool = False
+    ) -> None:
         """With `is_prepared`, something that is not recorded may add a request's rows, such as `[put] prepare`."""
         self._due_values = _find_due_values(baselines) if is_prepared else {}
         self.prepared_tables = self._due_values.keys()  # a row of these is the request's once it has changed it
-        samples = [_take_samples(baseline, self.prepared_tables) for baseline in baselines]
+        samples = [_take_samples(baseline, self.prepared_tables) for baseline in (*baselines, *variants)]
         self._by_target: dict[tuple[EffectKind, str], list[Pattern]] = defaultdict(list)
         self.row_owners: dict[str, Owner] = {}  # by table: who first adds a row, or takes a prepared one
         self.has_anonymous_task = False  # a task gets the same arguments in every request, so it must look for its work

@@ -21,6 +21,7 @@ from experimento.proof.compare.comparison import Reference
 from experimento.proof.compare.copies import find_equal_calls, keep_one_publication
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.publications import Publications
+from experimento.proof.compare.variation import list_variants
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect
@@ -135,12 +136,24 @@ class UsualRequest:
     needs_work: bool = False  # `[put]` has `in_worker`, `every` or `prepare`, so idle tasks end the proof
     idle_tick: Baseline | None = None  # of a periodic task, without new work
     declared: Declarations = field(default_factory=Declarations)
+    controls: Sequence[Observation] = ()  # requests without a fault after the last trial; see `variation`
 
     @cached_property
     def reference(self) -> Reference:
         """The baselines' effects, with which each trial is compared."""
-        recordings = [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
+        first, *others = self._recordings
+        recordings = [first, *self._variants, *others]  # the first and the last serve as examples, so they are real
         return Reference(recordings, self.ignored_tasks, self.web, self.postponed_tasks, self.declared)
+
+    @cached_property
+    def _recordings(self) -> list[Recording]:
+        return [self.drop_unrecorded_tasks(baseline.recording) for baseline in self.baselines]
+
+    @cached_property
+    def _variants(self) -> list[Recording]:
+        if len(self.baselines) < 2:  # a single baseline would agree with its own copies on every id
+            return []
+        return list_variants(self._recordings[0], self.controls)
 
     @property
     def first_task(self) -> str:
@@ -187,7 +200,7 @@ class UsualRequest:
     @cached_property
     def patterns(self) -> Patterns:
         """The traits of the usual work, by which a trial's effects are told from other requests'."""
-        return Patterns(self.reference.recordings, is_prepared=self.needs_work)
+        return Patterns(self._recordings, self._variants, is_prepared=self.needs_work)
 
     @cached_property
     def runs(self) -> Counter[str]:
