@@ -127,11 +127,10 @@ class _Comparison:
         differences = list(self._list_missing())
         rows = self._compare_rows()
         if differences and self._is_shortfall_harmless(rows):
-            differences = []
+            differences = []  # no doubt is among them: those need a missing message, which is never harmless
 
         differences += self._describe_rows(rows.list_repeats())
-        if not differences:  # every statement ran, but one may have inserted too few rows
-            differences += self._describe_rows(filter(self._has_statement_run_as_usual, rows.list_missing()))
+        differences += self._list_missing_rows(rows, differences)
         differences += [repeat for repeat in self._list_repeated() if repeat.target not in self._excused]
 
         # `_list_missing` and `_list_repeated` explain some effects of new sites, so this step must follow them.
@@ -213,7 +212,7 @@ class _Comparison:
         usual_runs = min(baseline.tasks.get(name, 0) for baseline in self._reference.recordings)
         if usual_runs:
             return runs >= usual_runs
-        # No baseline recorded a run of that task, so go by the number of its publications.
+        # Some baseline published it and ended before it ran. That many runs may be late ones of an earlier request.
         return runs > self._reference.get_lowest_count(site)
 
     def _publishes_ignored_task(self, effect: Effect) -> bool:
@@ -259,6 +258,17 @@ class _Comparison:
         if not self._files.can_do_without(file_sites):
             return False
         return all(rows.can_do_without(site) for site in other_sites)  # never true of a mail, which has no rows
+
+    def _list_missing_rows(
+        self, rows: RowComparison, differences: Sequence[EffectDifference]
+    ) -> list[EffectDifference]:
+        """Return the statements that ran and left too few rows, unless some harm so far already names their table.
+
+        If a repeated `DELETE` took an invoice's lines, the `INSERT` that added them is not to blame.
+        """
+        harmed_targets = {(harm.kind, harm.target) for harm in differences if harm.deviation.is_harm}
+        losses = self._describe_rows(filter(self._has_statement_run_as_usual, rows.list_missing()))
+        return [loss for loss in losses if (loss.kind, loss.target) not in harmed_targets]
 
     def _has_statement_run_as_usual(self, finding: RowFinding) -> bool:
         """Return whether a finding's statement is in every baseline, and ran no less often in a disrupted trial."""

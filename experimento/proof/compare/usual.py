@@ -338,7 +338,9 @@ class UsualRequest:
         for owner in owners:
             for call in list_effects(self.last.list_calls(owner)):
                 name = name_effect(call.kind, call.target)
-                if _is_mail_or_http_write(call) and name not in done:
+                if name in done or not _is_mail_or_http_write(call):
+                    continue
+                if not _may_have_nothing_to_delete(call, effects):
                     failing[name] = OwnedEffect(owner, call)
         calls = self.describe_effects(failing.values())
         return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
@@ -438,5 +440,22 @@ def _list_copies_of_first(baseline: Baseline, task: str) -> list[str]:
 
 def _is_mail_or_http_write(call: Effect) -> bool:
     if call.kind is EffectKind.HTTP:
-        return call.action in (Action.ADD, Action.SET)
+        return call.action in (Action.ADD, Action.SET, Action.REMOVE)
     return call.kind is EffectKind.MAIL
+
+
+def _may_have_nothing_to_delete(call: Effect, effects: Sequence[Effect]) -> bool:
+    """Return whether a `DELETE` that had no effect went to a service that accepted the request's other calls.
+
+    A task deletes a search entry, gets a 404, and creates the entry. The agent does not record that status.
+    """
+    if call.action is not Action.REMOVE:
+        return False
+    calls = [effect for effect in effects if effect.kind is EffectKind.HTTP]
+    actions_at_host = {other.action for other in calls if _name_host(other) == _name_host(call)}
+    return bool(actions_at_host) and Action.UNSURE not in actions_at_host
+
+
+def _name_host(call: Effect) -> str:
+    _method, _blank, address = call.target.partition(" ")
+    return address.partition("/")[0]

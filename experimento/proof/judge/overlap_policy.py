@@ -172,16 +172,22 @@ def _is_partly_lost_write(effect: EffectDifference) -> bool:
 def _list_races(together: Analysis, sequence: Analysis) -> list[EffectDifference]:
     """Return what went wrong only because the two runs overlapped, such as a second mail or a lost update."""
     races = [difference for difference in together.differences if _needs_overlap(difference, together, sequence)]
-    if not races:
-        races = list(_list_lost_updates(together, sequence))
+    for lost_update in _list_lost_updates(together, sequence):
+        races = _add_loss(lost_update, races)
     if any(race.deviation.is_harm for race in races):
         return races
     # Two runs that share a batch make each write as often as usual, and may still overwrite each other's total.
     total = find_overwritten_total(together)
     if total is None:
         return races
-    other_doubts = [doubt for doubt in races if doubt.where != total.where]
-    return [total, *other_doubts]
+    return _add_loss(total, races)
+
+
+def _add_loss(loss: EffectDifference, races: Sequence[EffectDifference]) -> list[EffectDifference]:
+    """Return the races with a lost write, which replaces the doubts about its line."""
+    harms = [race for race in races if race.deviation.is_harm]
+    doubts = [race for race in races if not race.deviation.is_harm]
+    return [*harms, loss, *(doubt for doubt in doubts if doubt.where != loss.where)]
 
 
 def _needs_overlap(difference: EffectDifference, together: Analysis, sequence: Analysis) -> bool:  # noqa: PLR0911 - one per rule

@@ -94,9 +94,8 @@ class _KnownHarms:
     accepted: Sequence[Harm]
 
     def lists(self, effect: EffectDifference) -> bool:
-        """Return whether some harm accounts for an effect of this kind and target."""
-        listed = {(known.kind, known.target) for harm in self._explaining for known in harm.effects}
-        return (effect.kind, effect.target) in listed
+        """Return whether some harm accounts for this very difference. A second receipt explains no lost reminder."""
+        return any(effect in harm.effects for harm in self._explaining)
 
     @property
     def accepted_lost_tasks(self) -> set[str]:

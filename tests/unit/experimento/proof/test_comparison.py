@@ -163,6 +163,13 @@ def test_a_relay_makes_up_for_the_web_server_and_one_that_records_nothing_leaves
     assert compare(usual, []) == []  # in a task's crash, the web server has had its turn
 
 
+@pytest.mark.parametrize(("runs", "is_missing"), [(1, True), (2, False)])
+def test_a_run_that_may_be_an_earlier_requests_does_not_make_up_for_a_publication(runs, is_missing):
+    ended_before_its_task = Recording([effect(1, PUBLISH, target="next")])
+    differences = Reference([ended_before_its_task] * 2).compare(Recording([], {"next": runs}), disrupted=["task"])
+    assert bool(differences) == is_missing
+
+
 class Crashed(Exception):
     pass
 
