@@ -191,6 +191,9 @@ def _select_trials(
     report: DiagnosisReport, trials: Iterable[Evidence], usual_then: UsualRequest, usual: UsualRequest
 ) -> Iterator[Evidence]:
     """Yield the trials that a proof would still run, as it would observe them. No ignored effect is made to fail."""
+    # The controls came after the trials, so they had no say in which were made.
+    usual = replace(usual, controls=())
+    usual_then = replace(usual_then, controls=())
     places = _list_places(usual)
     places_then = _list_places(usual_then)
     if any(report.with_errors if place.is_error else report.with_crashes for place in places.keys() - places_then):

@@ -10,6 +10,7 @@ from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
+from experimento.proof.controls import recheck_values
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
 from experimento.proof.estimate import Forecast, describe_countdowns, warn_of_claim
 from experimento.proof.inject.crasher import CrashContext
@@ -218,6 +219,7 @@ class ProofSession:
         )
         loop = TrialLoop(context, self._results, self._progress_line, report_row)
         loop.run(Forecast(self._follower, self._worker_start_seconds, shared_deploys.keys()))
+        recheck_values(self._follower, self._results)
 
     def _restore_processes(self) -> None:
         """Leave the application running without pauses, and note whatever could not be put back."""

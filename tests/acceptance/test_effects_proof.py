@@ -175,6 +175,53 @@ def test_a_second_run_that_sends_another_amount_once_is_not_called_safe(shop):
     assert "con otro contenido: llamada POST" in done.stdout
 
 
+def prove_voucher(shop, *lines):
+    """Prove a task whose `lines` compute a `code`. It stores that in a row and in Redis, and sends it, each once."""
+    body = (
+        "import random, time, redis, requests; from django.conf import settings; from django.db import connection",
+        "is_first_run = Award.objects.get_or_create(order=order)[1]",
+        *lines,
+        "connection.cursor().execute('INSERT OR IGNORE INTO voucher (id, code) VALUES (%s, %s)', [pk, code])",
+        "[code] = connection.cursor().execute('SELECT code FROM voucher WHERE id = %s', [pk]).fetchone()",
+        "redis.Redis.from_url(settings.CELERY_BROKER_URL).set('last_code', code)",
+        "options = dict(json={'code': code}, headers={'Idempotency-Key': str(pk)}, timeout=10)",
+        "requests.post(f'{settings.PAYMENTS}/charges/{pk}', **options)",
+    )
+    with closing(sqlite3.connect(shop.folder / "shop.db")) as database:
+        database.execute("CREATE TABLE voucher (id INTEGER PRIMARY KEY, code TEXT)")
+    shop.start(ON_COMMIT | write_task(*body), unnamed=["web"])
+    return shop.prove()
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        pytest.param("pk // 8", id="counter"),
+        pytest.param("random.Random(max(pk, 7)).choice(['hi', 'good day'])", id="random", marks=pytest.mark.slow),
+        pytest.param("time.gmtime().tm_min if pk > 7 else 60", id="minute", marks=pytest.mark.slow),
+    ],
+)
+def test_a_value_on_which_only_the_first_requests_agree_is_no_finding(shop, code):
+    done, report = prove_voucher(shop, f"code = {code}")
+
+    assert "Enviando más peticiones normales" in done.stdout, done.stdout + done.stderr
+    assert not any(row.effects for row in report.crashes), done.stdout
+    assert done.returncode == Exit.MET, done.stdout
+
+
+@pytest.mark.slow
+def test_a_value_that_a_crash_spoils_for_all_later_requests_stays_a_finding(shop):
+    done, _report = prove_voucher(
+        shop,
+        "if not is_first_run: os.makedirs('spoiled', exist_ok=True)",
+        "code = 0 if os.path.exists('spoiled') else 50",
+    )
+
+    assert shop.query("SELECT code FROM voucher ORDER BY id")[-1] == "0"
+    assert done.returncode != Exit.MET
+    assert "con otro contenido" in done.stdout.partition("Enviando más peticiones normales")[2]
+
+
 def test_a_random_code_that_a_second_run_leaves_empty_is_not_called_safe(shop):
     body = (
         "from django.db import connection",
