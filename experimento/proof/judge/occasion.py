@@ -56,11 +56,21 @@ def find_occasion(point: CrashPoint, usual: UsualRequest | None) -> Occasion:  #
         return Occasion.UNKNOWN
     if point.rival is Rival.TICK:  # the rival is what starts the second run of an overlap
         return _find_tick_occasion(point, usual)
+    if is_predicted_redelivery(point, usual):
+        return Occasion.LATE_ACK
     if point.rival:
         return _OVERLAP_OCCASIONS[point.rival]
     if point.fault and point.effect:
         return _find_error_occasion(point, point.effect, usual)
     return _find_kill_occasion(point, usual)
+
+
+def is_predicted_redelivery(point: CrashPoint, usual: UsualRequest) -> bool:
+    """Return whether an overlap is a redelivery that the settings make a high risk.
+
+    A late-acknowledged task may run for an hour, and the visibility timeout is an hour too. That does not make it long.
+    """
+    return point.rival is Rival.REDELIVERY and point.task in usual.declared.redelivered_tasks
 
 
 def can_be_high(point: CrashPoint, usual: UsualRequest | None) -> bool:

@@ -16,7 +16,7 @@ from experimento.causes.model import Fact
 from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge import crash_policy, error_policy, late_write_policy, overlap_policy
+from experimento.proof.judge import crash_policy, error_policy, late_write_policy, overlap_policy, redelivery_policy
 from experimento.proof.judge.continuation import may_claim_lapse
 from experimento.proof.judge.doubts import add_doubts
 from experimento.proof.judge.excuses import excuse_differences, list_excused
@@ -41,7 +41,7 @@ class Policy(NamedTuple):
 
 CRASH_POLICY = Policy(crash_policy.compare_whole_request, crash_policy.decide)
 ERROR_POLICY = Policy(separate_handlers, error_policy.decide)
-OVERLAP_POLICY = Policy(overlap_policy.compare_with_sequence, overlap_policy.decide)
+OVERLAP_POLICY = Policy(redelivery_policy.compare_overlap, overlap_policy.decide)
 LATE_WRITE_POLICY = Policy(late_write_policy.compare_orders, late_write_policy.decide)
 
 

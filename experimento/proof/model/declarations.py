@@ -13,11 +13,12 @@ LONG_RUN = 1.0  # seconds from which a measured task counts as long
 
 @dataclass(frozen=True, slots=True)
 class Declarations:
-    """The keys of `[app]` that the judge reads. They are stored with the evidence."""
+    """The keys of `[app]` that the judge reads, and what the settings predict. They are stored with the evidence."""
 
     is_long_by_task: Mapping[str, bool] = field(default_factory=dict)
     treatments: Mapping[str, Treatment] = field(default_factory=dict)  # by the name of an effect, or by its kind
     is_lost_work_high: bool = False
+    redelivered_tasks: frozenset[str] = frozenset()  # those whose redelivery without any fault is a high risk
 
     @classmethod
     def from_table(cls, app: Application | None) -> Self:

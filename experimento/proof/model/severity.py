@@ -45,6 +45,7 @@ class Occasion(_Column):
     TWO_COPIES = "two_copies", Severity.HIGH, N_("basta una petición, que publica la tarea dos veces")
     QUICK_TASK = "quick_task", Severity.HIGH, N_("basta con que la tarea se adelante a la vista")
     TWO_REQUESTS = "two_requests", Severity.HIGH, N_("bastan dos peticiones seguidas")
+    LATE_ACK = "late_ack", Severity.HIGH, N_("los ajustes dejan que el broker la entregue otra vez sin ningún fallo")
     DEPLOY = "deploy", Severity.HIGH, N_("basta un despliegue")
     UNDER_CLAIM = "under_claim", Severity.HIGH, N_("basta cualquier excepción en ese punto de la tarea")
     BATCH_CRASH = "batch_crash", Severity.HIGH, N_("basta una caída a mitad de un lote, que crece con los datos")
