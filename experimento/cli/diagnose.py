@@ -26,6 +26,7 @@ from experimento.diagnosis.inspection import inspect_deployment, read_current_wo
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.ranking import list_places
 from experimento.diagnosis.report.risk_text import format_proof, format_task_names
+from experimento.diagnosis.risk_rating import add_redeliveries
 from experimento.diagnosis.source import read_excerpts
 from experimento.diagnosis.stopped import list_stopped_processes
 from experimento.diagnosis.stored_proof import StoredProof, hash_trial_keys, write_proof
@@ -260,7 +261,11 @@ def _prove(
         save_diagnosis(rendered, earlier, folder)
         rendered_at = time.monotonic()
 
-    request = request._replace(on_request=inspect_again, on_row=save_progress)
+    request = request._replace(
+        on_request=inspect_again,
+        on_row=save_progress,
+        add_predictions=lambda usual: add_redeliveries(usual, report.risks, deployment),
+    )
     initial_processes = set(under_load.list_restarted_processes(system))
     initially_running = under_load.list_running_processes(system)
     try:

@@ -54,7 +54,7 @@ def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> Diagno
         facts += [Fact.of(code, effect=name_effect(call.kind, call.target), where=call.where) for call in calls]
     if usual.lacks_work:
         notes.append(Fact.of("no_work", tasks=format_task_names(list(usual.runs))))
-    elif usual.is_idle and not (facts or usual.has_witness):
+    elif usual.runs and usual.is_idle and not (facts or usual.has_witness):
         facts.append(Fact.of("idle_tasks", tasks=format_task_names(list(usual.runs))))
     (notes if report.is_high_only or usual.needs_work else unexamined).extend(facts)
     return replace(report, notes=tuple(notes), unexamined=tuple(unexamined))

@@ -258,12 +258,19 @@ def judge_risks(report: DiagnosisReport) -> list[RiskVerdict]:
         matches = [pair for pair in unmatched if choose_risk(pair[1], report.risks) is risk]
         unmatched = [pair for pair in unmatched if pair not in matches]
         state = judge_untriggered_cause(report, risk.diagnosis) if report.with_crashes else RiskState.PREDICTED
-        if report.omitted_trials and state in (RiskState.UNTRIED, RiskState.NOT_SEEN):
+        is_left_out = report.omitted_trials or _is_unawaited_eta(risk, report)
+        if is_left_out and state in (RiskState.UNTRIED, RiskState.NOT_SEEN):
             state = RiskState.PREDICTED
         state = RiskState.OBSERVED if risk.diagnosis.cause.is_observed else state
         verdicts.append(RiskVerdict(risk.diagnosis, RiskState.DEMONSTRATED if matches else state, risk, matches))
     verdicts += _judge_unpredicted(unmatched)
     return sorted(verdicts, key=lambda verdict: (not verdict.counts, list(RiskState).index(verdict.state)))
+
+
+def _is_unawaited_eta(risk: Risk, report: DiagnosisReport) -> bool:
+    """Return whether a risk is about an ETA for which the proof did not wait, so that it could not have seen it."""
+    is_scheduled = not set(risk.tasks).isdisjoint(report.scheduled_tasks.values())
+    return risk.diagnosis is Diagnosis.ETA_BEYOND_TIMEOUT and is_scheduled
 
 
 def select_reported_verdicts(report: DiagnosisReport) -> list[RiskVerdict]:

@@ -16,6 +16,7 @@ from experimento.diagnosis import history
 from experimento.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
 from experimento.diagnosis.inspection import add_risks
 from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.risk_rating import add_redeliveries
 from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys
 from experimento.journal.deliveries import Deliveries
 from experimento.proof.compare.usual import UsualRequest
@@ -95,6 +96,7 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
     ignored = system.tables.app.ignore_effects if system.tables.app else ()
     _check_file(report, proof, system)
     _check_named_effects(proof, list_named_effects(system))
+    predicted = add_risks(report, system, proof.deployment)
     trials = proof.trials
     usual = None
     if proof.usual:
@@ -111,12 +113,13 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
                 _("Con estos long_tasks, brief_tasks y treat_as, faltan ensayos que la prueba omitió.")
             )
         usual = replace(proof.usual, baselines=baselines, idle_tick=idle, ignored_effects=ignored, declared=declared)
+        usual = add_redeliveries(usual, predicted.risks, proof.deployment)
         trials = list(_select_trials(report, proof.trials, proof.usual, usual))
     rows = [_drop_ignored_effects(row, ignored) for row in report.crashes if row.point == BASELINE]
     rows += [judge_trial(evidence, usual) for evidence in trials]
     unexamined = [fact for fact in report.unexamined if fact.code != "ignored_effects"]
     replayed = replace(
-        add_risks(report, system, proof.deployment),
+        predicted,
         name=system.tables.name,
         file=str(system.file.resolve()),
         crashes=tuple(rows),

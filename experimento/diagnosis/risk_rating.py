@@ -11,10 +11,11 @@ from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import ORDINARY_DELAY, find_broker_occasion, find_task_occasion
 from experimento.proof.judge.row_harms import list_row_harms
 from experimento.proof.model.row import CrashOutcome, CrashRow
-from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating
+from experimento.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 
 _NEGLIGIBLE = 0.01  # share of a timeout
 _KILLS = {Diagnosis.EARLY_ACK: (Trial.CHILD_KILL, Trial.WORKER_KILL), Diagnosis.KILLED_CHILD: (Trial.CHILD_KILL,)}
+_REDELIVERIES = (Diagnosis.RUN_BEYOND_TIMEOUT, Diagnosis.ETA_BEYOND_TIMEOUT)
 _FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE, CrashOutcome.HELD)
 # Celery's defaults for these lose and repeat nothing. If the value in effect does, that is a risk of its own.
 _TUNING_SETTINGS = (
@@ -35,6 +36,16 @@ _RATINGS = {
     Diagnosis.HELD: Rating(Occasion.UNKNOWN, Damage.DELAY),
     Diagnosis.BACKLOG: Rating(Occasion.NO_FAULT, Damage.DELAY),
 }
+
+
+def add_redeliveries(usual: UsualRequest, risks: Sequence[Risk], deployment: Deployment) -> UsualRequest:
+    """Return a request that knows which of its tasks have a high risk of being delivered again without any fault."""
+    tasks: set[str] = set()
+    for risk in risks:
+        is_predicted = risk.diagnosis in _REDELIVERIES and not risk.is_tradeoff
+        if is_predicted and rate_risk(risk, deployment, usual).severity is Severity.HIGH:
+            tasks.update(risk.tasks or usual.recorded_tasks)  # unlimited prefetch concerns every task
+    return replace(usual, declared=replace(usual.declared, redelivered_tasks=usual.recorded_tasks & tasks))
 
 
 def rate_after_proof(risk: Risk, deployment: Deployment, usual: UsualRequest, rows: Sequence[CrashRow]) -> Risk:

@@ -17,6 +17,7 @@ from comun.messages import DEADLINE
 from comun.secrets import mask_url
 from comun.text import clean
 from experimento.discovery import addresses, applications, broker_process, toml_text, web_process
+from experimento.discovery.observation import drop_distant_tasks
 from experimento.discovery.vault import Vault
 from experimento.journal.deliveries import Deliveries
 from experimento.journal.tasks import SECOND
@@ -81,7 +82,7 @@ class Draft:
         else:
             self.missing(_("Ningún trabajador recibió la tarea, así que no se sabe qué procesos son de esta aplicación "
                            "y no se escribe ningún [[process]]."))  # fmt: skip
-        self._add_load(trace if whole.unfinished else whole, workers)
+        self._add_load(drop_distant_tasks(trace if whole.unfinished else whole), workers)
         if any(not worker.node for worker in workers):
             self.missing(_("Un trabajador no registra su configuración, que «diagnose» necesita. Actualice "
                            "celery_accounting en su entorno y reinícielo: {command}",
@@ -201,10 +202,14 @@ class Draft:
         for event in trace.failures[:1]:
             self.missing(_("La tarea {task} falló ({why}). «check» fallará hasta que la petición termine bien.",
                            task=clean(event.name), why=clean(event.detail, 200)))  # fmt: skip
-        if whole.unfinished:
+        overdue = drop_distant_tasks(whole).unfinished
+        if distant := [task for task in whole.unfinished if task not in overdue]:
+            self.missing(_("No se espera a {task}, programada para mucho más tarde. Para probarla, acorte su demora.",
+                           task=clean(", ".join(distant))))  # fmt: skip
+        if overdue:
             self.missing(_("No terminó {task}, así que pueden faltar las tareas que le siguen. Compruebe que un "
                            "trabajador con diario atiende su cola, o alargue --wait.",
-                           task=clean(", ".join(whole.unfinished))))  # fmt: skip
+                           task=clean(", ".join(overdue))))  # fmt: skip
 
     def _add_witness(self, trace: Trace, workers: Sequence[Worker], local: Mapping[str, LocalProcess]) -> None:
         worker = next((worker for worker in workers if worker.result_backend), None)

@@ -15,12 +15,14 @@ from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.processes import machine
+from experimento.proof.observe.postponed import read_delays
 from experimento.workload.client import GRACE
 
 _POLL = 0.05  # seconds
 _QUIET = 0.5  # seconds without an event after the last task, in case it has a successor
 _DISTINCTIVE = 8  # characters from which two applications do not have an id in common
 _BUSY_WORKER = 10.0  # seconds to wait for a receipt when the publisher has no journal
+_DISTANT = 120.0  # seconds; the deadline that `init` writes for an unfinished task does not cover a longer countdown
 
 
 @dataclass(slots=True)
@@ -100,8 +102,12 @@ class JournalObserver:
 
         `waiting` is called once if that takes a while.
         """
+
+        def trace_awaited(*names: str) -> Trace:
+            return drop_distant_tasks(self._trace(names), wait)
+
         started_at = changed = own_ended = time.monotonic()
-        trace = self._trace([name, *others])
+        trace = trace_awaited(name, *others)
         has_notified = False
         while (now := time.monotonic()) < started_at + wait and (trace.unfinished or now < changed + _QUIET):
             if trace.unfinished and now > started_at + GRACE and not has_notified:
@@ -109,14 +115,14 @@ class JournalObserver:
                 has_notified = True
             time.sleep(_POLL)
             self._read()
-            if self._trace([name]).unfinished or not others:
+            if trace_awaited(name).unfinished or not others:
                 own_ended = time.monotonic()
             elif time.monotonic() > own_ended + _BUSY_WORKER:  # such as a reminder
                 break
             size = len(trace.entries)
-            trace = self._trace([name, *others])
+            trace = trace_awaited(name, *others)
             changed = time.monotonic() if len(trace.entries) > size else changed
-        return trace
+        return self._trace([name, *others])
 
     def has_received(self) -> bool:
         """Return whether a worker with one of the `own_folders` has received any task since the request."""
@@ -186,6 +192,15 @@ class JournalObserver:
 
     def _is_own(self, entry: JournalEntry) -> bool:
         return any(map(entry.folder.is_relative_to, self._own_paths))
+
+
+def drop_distant_tasks(trace: Trace, wait: float = 0.0) -> Trace:
+    """Return a trace without the tasks that a worker holds for much later, and for longer than `wait` seconds."""
+    started = {event.task for event in trace.events(Kind.STARTED)}
+    held = {event.task for event in trace.events(Kind.RECEIVED)} - started
+    delays = read_delays(trace.folders) if held else {}
+    distant = {task for task in held if delays.get(task, 0.0) > max(wait, _DISTANT)}
+    return Trace([entry for entry in trace.entries if entry.event.task not in distant])
 
 
 def _list_ids(entries: Iterable[JournalEntry]) -> list[str]:

@@ -23,6 +23,12 @@ from experimento.system.reading import System
 
 def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, results: ProofResults) -> None:
     """Record the trials to run, and notes on what they do not cover."""
+    if plan.has_only_view and follower.postponed.names:  # not even the view has an effect to try
+        tasks = ", ".join(f"`{name}`" for name in sorted(follower.postponed.names))
+        results.notes.append(Fact.of("not_planned", tasks=tasks))
+        if not follower.system.tables.put.task:
+            results.unexamined.append(_explain_uncrashed_web(plan, follower, request) or Fact("no_web_errors"))
+        return
     if not plan.points:
         results.notes.append(Fact("request_failed"))
         return

@@ -69,13 +69,15 @@ def plan_crashes(
 def plan_overlaps(usual: UsualRequest, interval: float, place: CrashPoint, run: Delivery) -> Iterator[CrashPoint]:
     """Yield the overlaps of a run. `interval` is 0 unless the request is a tick of a periodic task."""
     holds = [replace(place, effect=hold) for hold in GapFinder(usual).list_holds(run)]
-    if not interval:
-        rival = Rival.REQUEST if usual.has_fixed_arguments(run.name) else Rival.REDELIVERY
-        yield from (replace(hold, rival=rival) for hold in holds)
-        return
     is_child = run.receipt is not None and run.receipt.parent not in ("", run.task)
-    if is_child and holds:
+    has_own_arguments = is_child if interval else not usual.has_fixed_arguments(run.name)
+    if has_own_arguments or run.name in usual.declared.redelivered_tasks:
         yield from (replace(hold, rival=Rival.REDELIVERY) for hold in holds)
+    if not interval:
+        if not has_own_arguments:
+            yield from (replace(hold, rival=Rival.REQUEST) for hold in holds)
+        return
+    if is_child and holds:
         holds.insert(0, replace(place, step=CrashStep.RESERVED))
     yield from (replace(hold, rival=Rival.TICK, interval=interval) for hold in holds)
 

@@ -32,6 +32,7 @@ class ProofRequest(NamedTuple):
     with_errors: bool = False
     is_high_only: bool = False  # only the faults that can give a finding of high severity
     with_overlaps: bool = False
+    add_predictions: Callable[[UsualRequest], UsualRequest] = lambda usual: usual  # adds what the settings imply
 
 
 @dataclass

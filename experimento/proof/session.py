@@ -80,7 +80,8 @@ class ProofSession:
         services = list_service_names(self._system)
         # A task that fails may have been published before its commit, which only the recorded effects can show.
         may_be_uncommitted = bool(services) and plan.baseline.outcome in (CrashOutcome.FAILED, CrashOutcome.LOST)
-        if not plan.points and not may_be_uncommitted:
+        can_try_view = bool(services) and plan.has_only_view
+        if not (plan.points or may_be_uncommitted or can_try_view):
             self._record_plan(plan)
             return True
         if plan.points:  # refuse a wrong `--task` before anything is restarted
@@ -177,7 +178,7 @@ class ProofSession:
             echo(_("Registrando los efectos de unas peticiones normales…"))
         if self._request.with_overlaps:
             control.record_queries()
-        plan = self._follower.record_effects(control.mark_request)
+        plan = self._follower.record_effects(control.mark_request, self._request.add_predictions)
         if self._system.tables.put.every and self._follower.watcher:
             record_idle_tick(self._follower, self._follower.watcher, control)
         self._request.on_request()

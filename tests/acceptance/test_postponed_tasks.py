@@ -1,8 +1,14 @@
 """The proof does not wait for a task that is scheduled beyond `[require] deadline`."""
 
+import sys
+import tomllib
+
 import pytest
 
+from experimento.causes.catalogue import Diagnosis
+from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
+from tests.support import forks
 from tests.support.manual_shop import manual_shop, read_examples, write_task
 
 pytestmark = pytest.mark.extended
@@ -66,3 +72,32 @@ def test_a_chain_ends_well_without_its_postponed_step(shop):
     shop.start(ON_COMMIT | {"urls": URLS} | write_task(line, rest=REMIND + "@shared_task\ndef later(): pass\n"))
     done, _report = shop.prove("--task", "none")
     assert "Tiene: shop.tasks.fulfil, shop.tasks.remind." in " ".join(done.stderr.split()), done.stdout
+
+
+ONLY_REMINDER = """
+from shop.models import Order
+from shop.tasks import remind
+
+def place_order(email):
+    order = Order.objects.create(email=email)
+    remind.apply_async([order.pk], countdown=90 * 86_400)
+    return order
+"""
+
+
+def test_the_view_is_tried_although_its_only_task_is_months_away(shop):
+    shop.start(write_task(rest=REMIND) | {"orders": ONLY_REMINDER})
+    file = shop.folder / "experiment.toml"
+    curl = f"curl -X POST {tomllib.loads(file.read_text())['put']['url']}"
+    init = [sys.executable, "-m", "experimento", "init", "--force", "--curl", curl]
+    written = forks.run(init, cwd=shop.folder, env=shop.environment, check=True)
+    assert "No se espera a shop.tasks.remind" in written.stdout + written.stderr
+    assert "Esperando" not in written.stdout + written.stderr
+    file.write_text(file.read_text() + 'deadline = "5s"\n')  # for the wait for a possible outbox
+
+    done, report = shop.prove()
+    states = {verdict.diagnosis: verdict.state for verdict in judge_risks(report) if verdict.counts}
+    assert states[Diagnosis.ETA_BEYOND_TIMEOUT] is RiskState.PREDICTED, done.stdout + done.stderr
+    assert states[Diagnosis.ERROR_HALF_DONE] is RiskState.DEMONSTRATED
+    assert set(report.scheduled_tasks.values()) == {"shop.tasks.remind"}
+    assert not report.notes

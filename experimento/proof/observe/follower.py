@@ -19,6 +19,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import NamedTuple, TypeVar
 
+from celery_accounting.event import Kind
 from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.errors import SuiteError
@@ -62,6 +63,7 @@ _MAX_FIRST_HARMED = 4  # the same, while none has ended well
 _SLOW_FAILURE = 120.0  # seconds; a first request that takes longer to fail, as after retries, is the only one
 _MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
 _RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
+_Predictor = Callable[[UsualRequest], UsualRequest]  # as `ProofRequest.add_predictions`
 _T = TypeVar("_T")
 
 
@@ -70,6 +72,11 @@ class CrashPlan(NamedTuple):
 
     baseline: CrashRow
     points: Sequence[CrashPoint] = ()
+
+    @property
+    def has_only_view(self) -> bool:
+        """Whether the request ended well without running any task, since all are due much later."""
+        return self.baseline.outcome is CrashOutcome.ONCE and not self.points
 
     @property
     def task_names(self) -> frozenset[str]:
@@ -124,6 +131,8 @@ class Follower:
             siblings_by_request.append(probe.siblings)
 
         self.queues |= probe.trace.queues - {""}
+        if probe.has_only_postponed_tasks:  # no other task shows which workers are the application's
+            self.queues |= {event.detail for event in probe.postponed_events if event.kind == Kind.RECEIVED} - {""}
         if row.outcome is not CrashOutcome.ONCE:
             return CrashPlan(row)
 
@@ -134,7 +143,7 @@ class Follower:
         self._knows_tasks = True
         return CrashPlan(row, self._plan_task_crashes(probe))
 
-    def record_effects(self, on_request: Callable[[], object]) -> CrashPlan:
+    def record_effects(self, on_request: Callable[[], object], add_predictions: _Predictor) -> CrashPlan:
         """Return the faults to try in the web server and the tasks, now that the agent records their effects.
 
         It sends requests until two have the same effects, and keeps the baselines with which each trial is compared.
@@ -155,7 +164,7 @@ class Follower:
                 break
 
         baselines = search.choose_baselines()
-        watcher = self._start_watcher(baselines)
+        watcher = self._start_watcher(baselines, add_predictions)
         self._compare_earlier_requests(watcher)
         web_points = plan_web_faults(self.web, watcher.gaps)
         task_points = self._plan_task_crashes(baselines[-1].probe)
@@ -253,7 +262,7 @@ class Follower:
         """
         was_accepted = bool(probe.id)
         if was_accepted:
-            return self._record_uncrashed(_judge_baseline(probe), probe)
+            return self._record_uncrashed(_judge_baseline(probe, self.postponed), probe)
         if not isinstance(miss, Refused):
             return None
         request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
@@ -407,7 +416,7 @@ class Follower:
                 return _make_unknown_row(exc, probe), probe
             if finds_siblings:
                 probe.discover_siblings()
-            return _judge_baseline(probe), probe
+            return _judge_baseline(probe, self.postponed), probe
 
         while True:
             row, probe = self.run_request(send_and_judge)
@@ -462,7 +471,7 @@ class Follower:
             task_before_commit = watcher.usual.find_idle_early_task(observation)
             self.uncrashed.add_missing_effects(request, missing, task_before_commit)
 
-    def _start_watcher(self, requests: Sequence[RecordedRequest]) -> EffectWatcher:
+    def _start_watcher(self, requests: Sequence[RecordedRequest], add_predictions: _Predictor) -> EffectWatcher:
         """Return a watcher that has these requests as its baselines. Also learn how long to wait for late effects."""
         last_probe = requests[-1].probe
         points = self._plan_task_crashes(last_probe)
@@ -476,7 +485,7 @@ class Follower:
         self.trailing.foreign_sites = set(foreign_sites)
 
         baselines = [replace(request.baseline, foreign_sites=foreign_sites) for request in requests]
-        usual = self._make_usual_request(baselines, points)
+        usual = add_predictions(self._make_usual_request(baselines, points))
         self.watcher = EffectWatcher(self.system, usual, last_probe)
         self.time_limits.usual = usual
         self._expects_late_effects = any(baseline.late_sites for baseline in baselines)
@@ -490,7 +499,7 @@ class Follower:
             baselines,
             recorded_tasks=frozenset(point.task for point in points if point.process),
             web=self.web,
-            needs_work=self.system.tables.put.needs_work,
+            needs_work=self.system.tables.put.needs_work and bool(points),  # no task ran, if all are postponed
             ignored_tasks=app.ignore if app else (),
             ignored_effects=app.ignore_effects if app else (),
             postponed_tasks=frozenset(self.postponed.names),
@@ -572,31 +581,40 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
     return list_new_sites()
 
 
-def _judge_baseline(probe: Probe) -> CrashRow:
+def _judge_baseline(probe: Probe, postponed: PostponedTasks) -> CrashRow:
     """Wait for the end of a request that was sent without a fault, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
+    try:
+        row = replace(_wait_for_outcome(probe, postponed), request=probe.id)
+    except Refused as exc:  # only such a row lacks an id, which makes the proof suspect a rate limit
+        row = _make_unknown_row(exc, probe)
+    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+
+
+def _wait_for_outcome(probe: Probe, postponed: PostponedTasks) -> CrashRow:
+    """Return the row of a request without a fault. Raises Refused if it has no task and its page shows a refusal."""
     state = wait_for_state(probe)
     if probe.is_looping:
         return _make_looping_row(probe)
-    row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
 
-    # A reminder that is due tomorrow may be all that the request does.
-    has_no_task = not probe.events
+    # A reminder that is due tomorrow may be the request's only task. The view's own effects can still be tried.
     has_no_outcome = state.effects == 0 and not probe.trace.failures
+    is_only_view = probe.has_only_postponed_tasks and not postponed.can_wait_for(probe.postponed_tasks)
+    if is_only_view and not has_no_outcome:
+        return CrashRow(BASELINE, CrashOutcome.ONCE)
+
+    has_no_task = not probe.events
     lacks_result = has_no_task or has_no_outcome
     if lacks_result and probe.postponed_tasks:
         why = _("su resultado puede depender de una tarea programada para después de [require] deadline")
         return _make_unknown_row(why, probe)
 
-    if has_no_task:
-        if probe.reply:
-            try:
-                probe.reply.check_words()  # a form's error may come with the status of a success
-            except Refused as exc:
-                return _make_unknown_row(exc, probe)
-        if row.outcome is CrashOutcome.ONCE:  # such as an answer from a cache
-            row = _make_unknown_row(_("la petición no publicó ninguna tarea nueva"), probe)
-    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+    row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
+    if has_no_task and probe.reply:
+        probe.reply.check_words()  # a form's error may come with the status of a success
+    if has_no_task and row.outcome is CrashOutcome.ONCE:  # such as an answer from a cache
+        return _make_unknown_row(_("la petición no publicó ninguna tarea nueva"), probe)
+    return row
 
 
 def _make_looping_row(probe: Probe) -> CrashRow:
@@ -607,7 +625,7 @@ def _make_looping_row(probe: Probe) -> CrashRow:
         task=clean(most_frequent_task, 200),
         time=spoken(round(probe.seconds)),
     )
-    return replace(_make_unknown_row(why, probe), request=probe.id)
+    return _make_unknown_row(why, probe)
 
 
 def _make_unknown_row(why: Missed | str, probe: Probe) -> CrashRow:

@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
+from pathlib import Path
 
 from celery_accounting import delays
 from celery_accounting.event import Event, Kind
@@ -28,7 +29,7 @@ class PostponedTasks:
         fault brings about is waited for up to `[app] longest`.
         """
         messages = [event for event in events if event.kind in (Kind.PUBLISHED, Kind.RECEIVED)]
-        recorded = self._read_delays() if messages else {}
+        recorded = read_delays(self._journals) if messages else {}
         for event in messages:
             limit = self._longest if follows_fault and event.name not in self.names else self._deadline
             if recorded.get(event.task, 0.0) > limit:
@@ -36,9 +37,13 @@ class PostponedTasks:
             if event.kind == Kind.PUBLISHED and event.parent and event.task in self.delays and not follows_fault:
                 self.usual_delays[event.name] = min(self.delays[event.task], self.usual_delays.get(event.name, inf))
 
+    def can_wait_for(self, tasks: Collection[str]) -> bool:
+        """Return whether one of these postponed tasks is due within `[app] longest`."""
+        return any(self._deadline < self.delays[task] <= self._longest for task in tasks)
+
     def wait_longer(self, tasks: Collection[str]) -> bool:
         """From now on wait up to `[app] longest`, if that is enough for one of these tasks. Return whether it is."""
-        if not any(self._deadline < self.delays[task] <= self._longest for task in tasks):
+        if not self.can_wait_for(tasks):
             return False
         self._deadline = self._longest
         self.names.clear()
@@ -47,12 +52,14 @@ class PostponedTasks:
 
     def find_awaited_delays(self, tasks: Mapping[str, str]) -> dict[str, float]:
         """Return the longest countdown, by name, of a request's awaited tasks. `tasks` has their names by id."""
-        shortest_first = sorted(self._read_delays().items(), key=lambda delay: delay[1])
+        shortest_first = sorted(read_delays(self._journals).items(), key=lambda delay: delay[1])
         return {tasks[task]: seconds for task, seconds in shortest_first if task in tasks}
 
-    def _read_delays(self) -> dict[str, float]:
-        recorded: dict[str, float] = {}
-        for path in find_record_files(self._journals, delays.SUFFIX):
-            if path.is_file():  # a FIFO would block
-                recorded |= delays.read_delays(path)
-        return recorded
+
+def read_delays(journals: Sequence[Path]) -> dict[str, float]:
+    """Return the seconds for which each of the latest scheduled tasks was to wait, by its id."""
+    recorded: dict[str, float] = {}
+    for path in find_record_files(journals, delays.SUFFIX):
+        if path.is_file():  # a FIFO would block
+            recorded |= delays.read_delays(path)
+    return recorded

@@ -168,6 +168,18 @@ class Probe(RequestLog):
             return self.silence > self._system.tables.require.deadline - _DEADLINE_MARGIN
         return not self.missing_siblings or self.silence > CONFIRMATION
 
+    @property
+    def has_only_postponed_tasks(self) -> bool:
+        """Whether workers hold all its tasks for much later, and no other is expected, as from an outbox."""
+        postponed = self.postponed_tasks
+        if self.events or not postponed:
+            return False
+        required = {hop.task for hop in self._system.tables.hop if not hop.optional}
+        if not required.union(self._siblings.expected, self._siblings.late) <= set(postponed.values()):
+            return False
+        received = {event.task for event in self.postponed_events if event.kind == Kind.RECEIVED}
+        return received.issuperset(postponed)
+
     def wait(self, condition: Callable[[], object], seconds: float | None = None, *, is_relay: bool = False) -> bool:
         """Follow the journals until a condition holds, and return whether it does.
 
@@ -241,7 +253,9 @@ class Probe(RequestLog):
 
     def has_settled(self, crash: Crash = NO_CRASH, due: DueDeliveries = NOTHING_DUE) -> bool:
         """Return whether every message since a crash has been received, and its task has ended."""
-        if not (self.events and self._are_all_received(crash, due) and self.is_complete):
+        if not self.events:
+            return self.has_only_postponed_tasks
+        if not (self._are_all_received(crash, due) and self.is_complete):
             return False
         open_tasks = self.list_open_tasks(crash)
         if not open_tasks:

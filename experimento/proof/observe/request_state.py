@@ -27,6 +27,8 @@ def wait_for_state(probe: Probe, crash: Crash = NO_CRASH, due: DueDeliveries = N
             time.sleep(REREAD_INTERVAL)
         snapshot = take_snapshot(probe, crash)
         snapshots.append(snapshot)
+        if probe.has_only_postponed_tasks:  # nothing more will happen
+            return True
         endings = [snapshot.ending, *(branch.ending for branch in snapshot.others)]
         is_still_settled = probe.has_settled(crash, due)
         return is_still_settled and all(_is_final(probe, ending, crash) for ending in endings)

@@ -140,6 +140,8 @@ class Reply:
         candidates = list(_list_ids(self._answer)) if self.looks_successful else []
         if _ID_IN_PATH.fullmatch(prepared):
             candidates.append(prepared)
+        if self._record.id and not self.is_accepted:  # a failed request may have sent its own `{id}`
+            candidates.append(self._record.id)
         return [name for name in dict.fromkeys(candidates) if _PLAIN_ID.fullmatch(name) and mask(name) == name]
 
     def _check_setup(self) -> None:
