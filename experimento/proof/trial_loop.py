@@ -227,7 +227,7 @@ class TrialLoop:
             return
         echo(
             _(
-                "Una petición salió mal tras este fallo; se repite para ver si fue la causa: {point}",
+                "Repitiendo un fallo tras el que otra petición salió mal: {point}",
                 point=format_point(point),
             )
         )
@@ -255,7 +255,7 @@ class TrialLoop:
         """Replace the rows that were judged before the proof knew that later tasks take work over."""
         if not positions:
             return
-        echo(_("Otras tareas terminan el trabajo pendiente. Repitiendo los casos que se juzgaron sin esperarlas…"))
+        echo(_("Repitiendo los ensayos cuyo trabajo pueden terminar otras tareas…"))
         rows = self._results.rows
         for number, position in enumerate(positions, start=1):
             forecast.update([rows[later].point for later in positions[number - 1 :]])

@@ -196,7 +196,7 @@ class Crasher(ABC):
         elif request := self._follower.follow_missed(probe, miss):
             tries.uncrashed.append(request)
             if request.is_harmed:
-                tries.why = _describe_early_failure(point, request.describe_failure())
+                tries.why = _describe_early_failure(request.describe_failure())
                 return
         if isinstance(miss, Unrecorded):
             self._follower.damage.note_abandoned(probe)
@@ -212,7 +212,7 @@ class Crasher(ABC):
     def _check_no_failure(self, probe: Probe) -> None:
         """Raise Missed if a task has failed already, since the crash would be blamed for it."""
         if failures := self._list_failures(probe):
-            raise Missed(_("la petición falló antes de la caída: {why}", why=clean(failures[0].detail)))
+            raise Missed(_describe_early_failure(clean(failures[0].detail)))
 
     def _check_later_requests(
         self, evidence: Evidence, probe: Probe, collect_again: Callable[[], Evidence], tries: _Tries
@@ -283,7 +283,5 @@ class Crasher(ABC):
         return self._follower.check_next_request()
 
 
-def _describe_early_failure(point: CrashPoint, why: str) -> str:
-    if point.fault:
-        return _("la petición falló antes del error provocado: {why}", why=why)
-    return _("la petición falló antes de la caída: {why}", why=why)
+def _describe_early_failure(why: str) -> str:
+    return _("la petición salió mal antes del fallo provocado: {why}", why=why)

@@ -149,7 +149,7 @@ class UncrashedRequests:
         total = sum(request.has_ended_well for request in self.requests) + len(failed) + len(doubtful)
         rows = [request.row for request in failed]
         for request in doubtful:
-            why = _("una petición salió mal, quizá por la caída anterior: {why}", why=request.describe_failure())
+            why = _("una petición normal salió mal tras un ensayo: {why}", why=request.describe_failure())
             rows.append(replace(request.row, outcome=CrashOutcome.UNKNOWN, why=why, others={}))
         if not rows:
             return replace(usual_row, uncrashed_requests=total)

@@ -621,7 +621,7 @@ def _make_looping_row(probe: Probe) -> CrashRow:
     """Return the undecided row of a request whose task publishes itself without end, as when it waits for a lock."""
     most_frequent_task, _count = probe.trace.hops.most_common(1)[0]
     why = _(
-        "«{task}» seguía atascada tras {time}, y se publicará una y otra vez hasta que se libere lo que espera",
+        "«{task}» seguía atascada tras {time}, publicándose una y otra vez",
         task=clean(most_frequent_task, 200),
         time=spoken(round(probe.seconds)),
     )
