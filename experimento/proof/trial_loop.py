@@ -53,6 +53,7 @@ class TrialLoop:
         for position, row in enumerate(results.rows):
             if row.point in self._context.relays.unawaited and row.effects and not row.breaks_later_requests:
                 why = _("la prueba terminó sin saber si otro proceso completa el trabajo")
+                self._follower.damage.note_outdated(row.sent_at)
                 results.trials[row.point] = Evidence(Crash(row.point), why=why)
                 results.rows[position] = judge_trial(results.trials[row.point], self._follower.usual)
 
@@ -265,6 +266,7 @@ class TrialLoop:
             with self._time_trial(point, forecast):
                 repeated = self._make_crash(crashers[point.trial], point)
             if repeated.was_made or not rows[position].next_tick:
+                self._follower.damage.note_outdated(first_evidence.sent_at)
                 rows[position] = repeated
             else:  # the work that it left stuck is in the way, and the next tick has already had its chance
                 self._results.trials[point] = first_evidence

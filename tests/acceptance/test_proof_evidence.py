@@ -76,7 +76,7 @@ def test_a_task_that_fails_now_and_then_is_not_blamed_on_the_crashes(shop):
 def test_a_repeat_of_the_crash_shows_whether_it_made_the_next_request_fail(shop, condition, outcome):
     shop.start(write_view(*ORDER) | write_task(CONFIRM, f"if {condition}: raise ValueError"))
     done, report = shop.prove("--task", "web")
-    assert (report.crashes[0].outcome, "si fue la causa" in done.stdout) == (outcome, True), done.stdout
+    assert (report.crashes[0].outcome, "Repitiendo un fallo" in done.stdout) == (outcome, True), done.stdout
 
 
 @pytest.mark.slow

@@ -58,6 +58,12 @@ class DamageLog:
         if probe.sent_at and probe.sent_at not in self._by_time:
             self.note(probe, WorkState.UNKNOWN)
 
+    def note_outdated(self, sent_at: float) -> None:
+        """Note that a relay or a sweeper may have finished a request after the proof last saw it."""
+        request = self._by_time.get(sent_at)
+        if request and request.state is WorkState.UNFINISHED:
+            self._by_time[sent_at] = replace(request, state=WorkState.UNKNOWN)
+
     def note_uncrashed(self, probe: Probe, row: CrashRow) -> None:
         """Store the state of a request without a fault. One that was refused before any effect is intact."""
         if not probe.id:  # nothing has followed it

@@ -74,6 +74,8 @@ class WebKiller(Crasher):
             )
             if not has_relayed:
                 return trials
+            for evidence in trials:
+                self._follower.damage.note_outdated(evidence.sent_at)
             if len(trials) > 1:  # let the relay make up for the other crashes too
                 observer.follow(deadline, is_relay=True)
             self._watcher.wait_for_tasks(observer)

@@ -142,3 +142,11 @@ def test_a_stored_report_names_each_damaged_request_by_an_id_of_its_own(tmp_path
     assert "Unfinished requests (2): `job2`, the one sent at " in text
     assert "unknown state (1): `job3`" in text
     assert "for later (1): `remind`" in text
+
+
+def test_a_request_that_a_sweeper_may_have_finished_is_not_called_unfinished():
+    log = DamageLog()
+    for sent_at, state in enumerate([WorkState.UNFINISHED, WorkState.REPEATED, None]):
+        log.note(SimpleNamespace(sent_at=sent_at, id="", data_ids=[]), state)
+        log.note_outdated(sent_at)
+    assert [request.state for request in log.list_requests()] == [WorkState.UNKNOWN, WorkState.REPEATED]
