@@ -273,7 +273,7 @@ def test_the_guides_reminder_is_sent_twice_until_it_is_claimed(page):
         mails.unlink()
         return copies
 
-    finding = (r"✕ 1\. ", r"\.md\)")
+    finding = (r"✕ 1\. Demo", r"\.md\)")
     page.save("diary.py", "beat_schedule")
     with redis_server(page.directory, "--appendonly", "yes", port=page.ports[6379]):
         page.run("export")

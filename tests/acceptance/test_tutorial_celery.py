@@ -20,7 +20,8 @@ pytestmark = pytest.mark.early
 PORTS = [6379, 8000]
 HEADLINE, REPORT = "^shop: ", "^(Informe|Report): "
 SUMMARY = (HEADLINE, "^Celery ")
-FIRST_FINDING = (r"✕ 1\. ", r"(remedies\.md\)|repetición|repeat)\.$")
+HIGH_LINES = ("^(Gravedad alta|High severity):", "^$")
+FIRST_FINDING = (r"✕ 1\. Demo", r"(remedies\.md\)|repetición|repeat)\.$")
 CHANGES = ("(Corregido|Fixed): ", "^$")
 
 
@@ -62,11 +63,12 @@ def settle_durations(page: Page) -> None:
 def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page, tmp_path: Path) -> None:
     diagnosis = start_and_diagnose(page)
     page.copy(diagnosis, "diagnose").keep((HEADLINE, None))
-    losses = page.run("--prove", Exit.NOT_MET).keep(SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
+    losses = page.run("--prove", Exit.NOT_MET)
+    losses.keep(HIGH_LINES, SUMMARY, FIRST_FINDING, r"✕ 2\. ", (r"· 3\. ", "^$"), REPORT)
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
     assert losses.has("(Reinicios|Restarts): 1"), losses.text
     assert not losses.has("Reiniciando|Restarting")
-    page.copy(losses, "diagnose").keep(SUMMARY)
+    page.copy(losses, "diagnose").keep(HIGH_LINES, SUMMARY)
     accepted = page.run(" accept ").keep(("^(Aceptado ahora|Accepted now)", r"mails\.txt"), "^(Se añadió|Added) ")
     assert accepted.has("store.ship")
     fix_the_charge(page)
@@ -89,7 +91,7 @@ def fix_the_charge(page: Page) -> None:
 
     module.write_text(charge.sub(page.block("Idempotency-Key"), module.read_text()))
     page.run("stop.sh").keep()
-    page.run("--prove").keep(SUMMARY, ("^(Siguiente paso|Next step)", None))
+    page.run("--prove").keep(SUMMARY, ("^(No se probaron las carreras|Not tried: races)", None))
 
 
 def run_ci_job(page: Page, checkout: Path) -> None:

@@ -18,6 +18,7 @@ find it in `comun/i18n/locale/en/LC_MESSAGES/suite.po`, and search the code for 
 | "Each risk in detail", "Limits of these settings"           | `risk_details`                         |
 | "What to change", "Not examined"                            | `render`, with `patch_text`'s texts    |
 | "Assumptions", "Accepted outcomes"                          | `assumptions`, `acceptance_text`       |
+| the trials that remain; "What the proof left behind"        | `task_coverage`; `damaged_requests`    |
 | "Next step"                                                 | `render`                               |
 | JUnit's test cases                                          | `junit_cases`                          |
 

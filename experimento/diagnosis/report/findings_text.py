@@ -54,7 +54,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
-from experimento.proof.model.severity import Damage, Occasion, Rating, Severity
+from experimento.proof.model.severity import Damage, Occasion, Severity
 from experimento.proof.wording import (
     describe_effect,
     format_difference,
@@ -234,7 +234,7 @@ class _FindingWriter:
             parts.append(format_difference(main_harm.effects[0]))
         parts += dict.fromkeys(describe_overlap_occasion(harm) for harm in finding.harms if harm.is_overlap)
         parts += [explain_risk(risk) for risk in finding.risks if risk.diagnosis is Diagnosis.IGNORED_SETTING]
-        parts.append(_explain_rating(finding.rating))
+        parts.append(_explain_severity(finding))
         parts.append(self._suggest_ignoring())
         return " · ".join(part for part in parts if part)
 
@@ -263,7 +263,7 @@ class _FindingWriter:
         if risk and needs_task_names:
             rows.append((_("Tareas expuestas"), self._name_tasks_at_risk(risk)))  # "Tasks at risk"
         rows.append((_("Lo provoca"), _describe_triggers(finding)))  # "Triggers"
-        rows.append((_("Gravedad"), f"{_explain_rating(finding.rating)}."))  # "Severity"
+        rows.append((_("Gravedad"), f"{_explain_severity(finding)}."))  # "Severity"
         rows += self._list_remedy_rows(with_price=with_price)
         if self._needs_accept_command():  # "To accept it: `accept 2 --reason TEXT`"
             rows.append((_("Para aceptarlo"), _("`accept {number} --reason MOTIVO`", number=self._number)))
@@ -383,16 +383,20 @@ def _to_listing(excerpt: SourceExcerpt, context: int) -> Listing:
     return Listing(excerpt.where, dict(zip(lines, texts, strict=False)), marked)
 
 
-def _explain_rating(rating: Rating) -> str:
+def _explain_severity(finding: RankedFinding) -> str:
     """Return the text after "Severity:", such as "low, because the client sees the failure".
 
     It gives only the reasons that decide. Their phrases are in `proof.model.severity`.
     """
+    rating = finding.rating
     what_it_takes = _(rating.occasion.phrase)
     what_it_leaves = _(rating.damage.phrase)
     if rating.severity is Severity.LOW:
         is_damage_slight = rating.damage.severity is Severity.LOW
         return _("baja, porque {reason}", reason=what_it_leaves if is_damage_slight else what_it_takes)
+    is_only_a_doubt = finding.is_undecided and not finding.is_shown
+    if rating.damage.is_always_high and is_only_a_doubt:  # "high, in case a payment is repeated or left unrecorded"
+        return _("alta, por si {reason}", reason=what_it_leaves)
     if rating.damage.is_always_high:  # a repeated payment is high however rare its fault is
         return _("alta, porque {reason}", reason=what_it_leaves)
     return _("alta, porque {leaves}, y {takes}", leaves=what_it_leaves, takes=what_it_takes)

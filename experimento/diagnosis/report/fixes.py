@@ -46,7 +46,7 @@ _SHORT_REMEDIES = {
     Remedy("retry_with_key"): N_("Reintente sin repetir el efecto, o guarde el fallo"),
     Remedy("retry_safely"): N_("Reintente sin repetir lo ya hecho"),
     Remedy("retry_in_handler"): N_("En el `except`, reintente el resto o deshaga lo hecho"),
-    Remedy("fix_handler"): N_("Corrija esa línea del manejador"),
+    Remedy("fix_handler"): N_("Corrija esa línea; tras un error de SQL, haga antes un rollback"),
     Remedy("outlast_retries"): N_("Haga que `expires` dure más que los reintentos"),
     # Two runs at once.
     Remedy("lock_before_check"): N_("Bloquee o reserve el trabajo antes de comprobarlo"),

@@ -26,6 +26,7 @@ from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.report import assumptions, crash_table, error_text, headline, risk_details
 from experimento.diagnosis.report.acceptance_text import build_offers, describe_acceptances
 from experimento.diagnosis.report.before_after import build_comparison, format_time, make_table
+from experimento.diagnosis.report.damaged_requests import build_damaged_requests
 from experimento.diagnosis.report.excuse_text import build_excuses, build_key_changes
 from experimento.diagnosis.report.findings_text import build_findings
 from experimento.diagnosis.report.junit_cases import render_junit
@@ -46,7 +47,7 @@ from experimento.diagnosis.report.stopped_text import (
     build_stopped_processes,
 )
 from experimento.diagnosis.report.summary import build_closing_summary, build_summary
-from experimento.diagnosis.report.task_coverage import build_other_tasks, count_examined_tasks
+from experimento.diagnosis.report.task_coverage import build_other_tasks, build_remaining_trials, count_examined_tasks
 from experimento.exits import Exit
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
@@ -91,15 +92,16 @@ def build_document(
     details = list(_build_details(report, before, findings, is_brief=is_brief))
     stopped_processes = build_stopped_processes(report)
     scope = _build_scope(report)
+    damaged_requests = build_damaged_requests(report)
 
     if report.has_proved_nothing:  # the reason must not scroll out of the terminal, so only the page has the rest
-        answer = _build_answer(report, findings, [*scope, OnPage(advice, [])])
+        answer = _build_answer(report, findings, [*scope, OnPage(advice, []), *damaged_requests])
         return [*stopped_processes, answer, OnPage(details, [])]
 
     news: list[Text] = []
     if before and report.is_proved:
         news = list_news(before, report, findings)
-    body = [Paragraph(news), *advice]
+    body = [Paragraph(news), *advice, *build_remaining_trials(report), *damaged_requests]
     summary = build_summary(report, findings)
     if scrolls:
         answer = _build_answer(report, findings, [*scope, *body, build_closing_summary(report, findings)])

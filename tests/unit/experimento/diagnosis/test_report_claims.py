@@ -204,3 +204,8 @@ def test_the_only_gap_is_named_in_any_order_and_only_if_the_others_were_tried():
     assert names_gap([repeat, loss])
     assert names_gap([loss, repeat])
     assert not names_gap([repeat], omitted_trials=3)
+
+
+def test_a_doubt_about_a_payment_does_not_say_that_it_was_repeated(tmp_path):
+    text = render_in_english(load_recording("errors-1201", tmp_path).replay())
+    assert "Severity: high, in case a payment is repeated" in text.partition(". Undecided · ")[2]
