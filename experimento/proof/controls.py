@@ -16,6 +16,7 @@ from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import NO_CRASH, Evidence, Observation
 from experimento.proof.model.points import Deviation
 from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.observe.damage import DamagedRequest, find_work_state
 from experimento.proof.observe.follower import Follower
 from experimento.proof.observe.probe import Probe
 from experimento.proof.observe.request_state import wait_for_state
@@ -45,6 +46,21 @@ def recheck_values(follower: Follower, results: ProofResults) -> None:
     for old, new in zip(old_rows, rows, strict=True):
         if format_outcome(new) != format_outcome(old):
             echo(f"{format_point(new.point)}: {format_outcome(new)}")
+
+
+def revise_damage(requests: Iterable[DamagedRequest], results: ProofResults) -> tuple[DamagedRequest, ...]:
+    """Return the damaged requests, without those whose only fault was a value that the controls show to vary."""
+    usual = results.usual
+    if usual is None or not usual.controls:
+        return tuple(requests)
+    trials = {trial.sent_at: trial for trial in results.trials.values()}
+    revised = []
+    for request in requests:
+        trial = trials.get(request.sent_at)
+        state = find_work_state(trial, usual) if trial else request.state
+        if state:
+            revised.append(replace(request, state=state))
+    return tuple(revised)
 
 
 def select_suspects(trials: Iterable[Evidence], usual: UsualRequest) -> list[Evidence]:
@@ -95,6 +111,7 @@ def _send_control(follower: Follower) -> Observation | None:
         row, probe = follower.run_request(send_and_judge)
     except SuiteError:  # a rate limit or a failed `prepare` must not abort a proof whose trials are all made
         return None
+    follower.damage.note_uncrashed(probe, row)
     return probe.observe() if row.outcome is CrashOutcome.ONCE else None
 
 

@@ -10,7 +10,7 @@ from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.instance import Instance
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
-from experimento.proof.controls import recheck_values
+from experimento.proof.controls import recheck_values, revise_damage
 from experimento.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
 from experimento.proof.estimate import Forecast, describe_countdowns, warn_of_claim
 from experimento.proof.inject.crasher import CrashContext
@@ -67,7 +67,7 @@ class ProofSession:
             self._results.rows[:1] = [uncrashed.summarize(row)]
 
     def _update_damage(self) -> None:
-        self._results.damaged_requests = self._follower.damage.list_requests()
+        self._results.damaged_requests = revise_damage(self._follower.damage.list_requests(), self._results)
         self._results.scheduled_tasks = dict(self._follower.postponed.scheduled)
 
     def _follow_and_crash(self) -> bool:

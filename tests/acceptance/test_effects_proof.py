@@ -206,6 +206,7 @@ def test_a_value_on_which_only_the_first_requests_agree_is_no_finding(shop, code
 
     assert "Enviando más peticiones normales" in done.stdout, done.stdout + done.stderr
     assert not any(row.effects for row in report.crashes), done.stdout
+    assert report.damaged_requests == ()
     assert done.returncode == Exit.MET, done.stdout
 
 
