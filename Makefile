@@ -96,7 +96,7 @@ faults: venv/.requirements-dev ## Ejecuta las pruebas de horas: más versiones, 
 
 evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicaciones generadas que juzga make test| Records again the evidence of the generated applications that make test judges
 	@RECORD=1 SEEDS=0-7,11,30,56,88 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_shops.py
-	@RECORD=1 SEEDS=3,5,7,12,16,20,22,27,36,46,48,62,88,94,100,101,113,148,160,165,169,182,190,197 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_errors.py
+	@RECORD=1 SEEDS=2,3,5,7,12,16,18,20,22,27,34,36,46,48,62,88,94,100,101,113,148,160,165,169,182,190,197,962 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_errors.py
 	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_rebuilt_bugs.py
 	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_generated_edits.py
 	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' tests/acceptance/*.py)

@@ -17,13 +17,14 @@ from tests.support.recordings import save_recording
 from tests.support.seeds import read_seeds
 from tests.support.shops.deployment import running_shop
 from tests.support.shops.error_plan import make_error_plan
-from tests.support.shops.errors import RIGHT, HandlingShop, Score, ScoredRow
+from tests.support.shops.errors import RIGHT, HandlingShop, Score, ScoredRow, list_wrong_handlers
 from tests.support.shops.oracle import Verdict, list_wrong_trials
 from tests.support.shops.tracers import Tracer
 
-# Under Sentry, Django charges, retries only `requests.ConnectionError`, and records failures in a JSON column. Only
-# its relay publishes, so no error makes two copies of the task race.
-SAMPLE = 12
+# Under Sentry, a task charges, and its handler lacks SQLAlchemy's `rollback()` and hides its own failure. Only its
+# relay publishes, so no error makes two copies of the task race.
+SAMPLE = 962
+BEHIND_RELAY = 12  # unlike the sample's, its task shows an error by failing or retrying
 WITH_LOCK = 156  # a POST under redis-py's lock, whose commands the tracers wrap
 
 
@@ -45,6 +46,7 @@ def score_shop(folder, seed):
         save_recording(f"errors-{seed}", shop, [row.verdict for row in rows])
     (folder / "scores.log").write_text("\n".join(map(str, rows)))
     wrong_trials = list(list_wrong_trials([row.row.point for row in rows], shop.source))
+    wrong_trials += list_wrong_handlers(rows, shop.source)
     mismatches = [str(row) for row in rows if row.score not in RIGHT] + wrong_trials
     counts = format_counts(Counter(row.score for row in rows))
     database = "PostgreSQL" if shop.plan.is_postgres else "SQLite"
@@ -72,12 +74,13 @@ def test_the_errors_of_a_generated_application_are_judged_as_its_sinks_show(tmp_
     shop = score_shop(tmp_path, SAMPLE)
 
     check_scores(shop)
-    assert {row.verdict for row in shop.rows} >= {Verdict.REPEATED, Verdict.HALF_DONE, Verdict.NOTE}
+    assert {row.verdict for row in shop.rows} >= {Verdict.SWALLOWED, Verdict.HALF_DONE, Verdict.NOTE}
+    assert any(row.aftermath.has_handler_failed for row in shop.rows)
 
 
 @pytest.mark.slow
 def test_behind_a_relay_the_tasks_of_another_client_never_fail(tmp_path):
-    with running_shop(tmp_path, make_error_plan(SAMPLE), HandlingShop) as shop, ThreadPoolExecutor(1) as pool:
+    with running_shop(tmp_path, make_error_plan(BEHIND_RELAY), HandlingShop) as shop, ThreadPoolExecutor(1) as pool:
         file = tmp_path / "experiment.toml"
         file.write_text(file.read_text().replace('json = "/id"', 'task = "shop.fulfil", within = "5s"'))
         argv = shop.make_command("diagnose", "--errors")

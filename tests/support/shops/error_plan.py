@@ -1,6 +1,7 @@
 """Choose from a seed an application for `diagnose --errors`.
 
 One seed in four mixes effects and handlers freely. The others have one task, built around one call.
+Every eighth seed, from 2, gives that task the next `Recovery`.
 """
 
 import random
@@ -54,6 +55,22 @@ class Pattern(Enum):
 _NEVER_RETRIED = (Pattern.PROGRESS, Pattern.FAILED_BY_TASK)
 
 
+class Recovery(Enum):
+    """A handler that goes on without the failed call, or one that means to store "failed" and fails itself."""
+
+    SECOND_PROVIDER = auto()  # charges the order elsewhere
+    NO_ROLLBACK = auto()  # uses SQLAlchemy's session after a failed commit
+    PLAIN_MAIL = auto()  # sends the mail again, without its HTML
+    BROKEN_ATOMIC = auto()  # writes in a transaction that Django has marked for rollback
+    ALERT = auto()  # only reports the failure to another address
+    OWN_BUG = auto()  # reads an attribute that the error lacks
+    LOG = auto()  # only logs the failure
+
+    @property
+    def is_faulty(self) -> bool:
+        return self in (Recovery.NO_ROLLBACK, Recovery.BROKEN_ATOMIC, Recovery.OWN_BUG)
+
+
 class Retried(Enum):
     """The errors after which Celery runs the task again."""
 
@@ -97,6 +114,7 @@ class Design(NamedTuple):
     catches_soft_limit: bool
     reraises: bool  # after it has recorded a failure
     life: int  # of its mark, lock or lease
+    recovery: Recovery | None = None
 
 
 @dataclass(frozen=True)
@@ -120,7 +138,13 @@ def make_error_plan(seed: int) -> ErrorPlan:
         plan = replace(plan, handover=Handover.AFTER_COMMIT, has_atomic_requests=False)
     if seed % 4 == 3:
         return _mix_effects(plan, random.Random(f"effects {seed}"))
-    design = _make_design(random.Random(f"design {seed}"))
+    chance = random.Random(f"design {seed}")
+    if seed % 8 == 2:
+        recovery = list(Recovery)[seed // 8 % len(Recovery)]
+        plan = _fit_library(plan, recovery)
+        design = _make_recovering_design(chance, recovery)
+    else:
+        design = _make_design(chance)
     block = Block(Guard.NONE, "", (design.call, *design.writes))
     return replace(plan, design=design, with_order=(), after_order=(), tasks={"fulfil": (block,)})
 
@@ -168,6 +192,35 @@ def _make_design(chance: random.Random) -> Design:
         catches_soft_limit=bool(limits.soft) and chance.random() < 0.5,
         reraises=retried is not Retried.NOTHING or chance.random() < 0.35,
         life=chance.choice([SHORT_LIFE, LONG_LIFE]),
+    )
+
+
+def _fit_library(plan: ErrorPlan, recovery: Recovery) -> ErrorPlan:
+    """Return the plan with the library in which a handler's mistake can be made."""
+    if recovery is Recovery.BROKEN_ATOMIC:
+        return replace(plan, library="django", framework="django")
+    if recovery is not Recovery.NO_ROLLBACK or plan.library == "sqlalchemy":
+        return plan
+    handover = Handover.AFTER_COMMIT if plan.handover is Handover.ON_COMMIT else plan.handover
+    return replace(plan, library="sqlalchemy", framework="flask", handover=handover, has_atomic_requests=False)
+
+
+def _make_recovering_design(chance: random.Random, recovery: Recovery) -> Design:
+    needed_calls = {Recovery.SECOND_PROVIDER: "post", Recovery.PLAIN_MAIL: "html_mail"}
+    call = Step(needed_calls.get(recovery) or choose(chance, _REPEATABLE_CALLS), "f0", chance.randrange(60))
+    write = Step(chance.choice(["update", "insert", "upsert"]), "f1", chance.randrange(60))
+    has_write = not recovery.is_faulty and chance.random() < 0.5
+    return Design(
+        call,
+        writes=(write,) if has_write else (),
+        pattern=Pattern.MARK_FAILED if recovery.is_faulty else Pattern.PLAIN,
+        retried=Retried.NOTHING,
+        limits=Limits(),
+        has_timeout=chance.random() < 0.65,
+        catches_soft_limit=False,
+        reraises=chance.random() < 0.5,
+        life=LONG_LIFE,
+        recovery=recovery,
     )
 
 

@@ -6,7 +6,7 @@ The verdicts use the report only to learn which request had which fault, and whe
 import json
 import re
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
@@ -20,7 +20,8 @@ from tests.support.shops.deployment import Shop, Truth
 from tests.support.shops.handlers import FAILURE
 from tests.support.shops.judge import HARMFUL, find_truth
 from tests.support.shops.oracle import DOUBTFUL, HARMS, OPEN, Aftermath, Oracle, Verdict
-from tests.support.shops.patterns import FINISHED, LEASE, STARTED, PatternSource
+from tests.support.shops.patterns import FINISHED, LEASE, STARTED
+from tests.support.shops.recoveries import RecoverySource
 from tests.support.shops.tracers import Tracer
 from tests.support.waiting import wait_until
 
@@ -76,7 +77,8 @@ class ScoredRow:
             return Score.FALSE
         if self.verdict is Verdict.DOUBTFUL_HARM:
             return Score.FOUND
-        return Score.FOUND if is_repeat == (self.verdict is Verdict.REPEATED) else Score.MISNAMED
+        was_repeated = self.verdict in (Verdict.REPEATED, Verdict.REPEATED_BY_FALLBACK)
+        return Score.FOUND if is_repeat == was_repeated else Score.MISNAMED
 
     def _score_safe_row(self) -> Score:
         is_noted = self.row.outcome is CrashOutcome.NOTED
@@ -87,10 +89,21 @@ class ScoredRow:
         return Score.MISSED if self.verdict in (*HARMS, Verdict.UNDECIDABLE) else Score.SAFE
 
 
+def list_wrong_handlers(rows: Iterable[ScoredRow], source: RecoverySource) -> Iterator[str]:
+    """Yield each finding that does not name a faulty handler that failed, or names one that did not fail."""
+    for scored in rows:
+        row = scored.row
+        if not (row.error and row.outcome in HARMFUL):
+            continue
+        is_named = row.error.failed_handler in source.handler_places
+        if is_named != scored.aftermath.has_handler_failed:
+            yield f"the failed handler is given as {row.error.failed_handler!r} in a {scored}"
+
+
 class HandlingShop(Shop):
     """A shop whose ended tasks start again only after a snapshot of the truth, which their second run would change."""
 
-    source_class = PatternSource
+    source_class = RecoverySource
 
     def start(self) -> None:
         super().start()

@@ -9,6 +9,7 @@ from tests.support.shops.deployment import Truth
 from tests.support.shops.error_plan import RETRY_DELAY, UPLOADS, Pattern
 from tests.support.shops.handlers import FAILURE, HandlingSource, State
 from tests.support.shops.patterns import LEASE, MARK
+from tests.support.shops.recoveries import ALERT, FELL_BACK, HANDLED, HANDLING
 
 _WRITES = ("sql", "redis", "file")
 _FAULTS = {  # that every call of a kind can meet
@@ -33,11 +34,22 @@ class Verdict(StrEnum):
     DOUBTFUL_HARM = "a harm that depends on a lease, a PATCH or a child"
     DOUBTFUL_OPEN = "an open case that depends on a lease, a PATCH or a child"
     DOUBTFUL_SAFE = "no harm, which depends on a lease, a PATCH or a child"
+    # Only the sinks know what a handler's call does, so these may stay undecided too.
+    REPEATED_BY_FALLBACK = "the failed call took effect, and so did its fallback"
+    DONE_BY_FALLBACK = "only the fallback took effect"
+    ONLY_ALERTED = "it sent an alert, and stored its result without the failed call"
 
 
-HARMS = (Verdict.REPEATED, Verdict.SWALLOWED, Verdict.STUCK, Verdict.HALF_DONE, Verdict.DOUBTFUL_HARM)
+_DOUBTFUL_HARMS = (Verdict.DOUBTFUL_HARM, Verdict.REPEATED_BY_FALLBACK, Verdict.ONLY_ALERTED)
+HARMS = (Verdict.REPEATED, Verdict.SWALLOWED, Verdict.STUCK, Verdict.HALF_DONE, *_DOUBTFUL_HARMS)
 OPEN = (Verdict.ONLY_LOCKED, Verdict.RECORDED_PART, Verdict.DOUBTFUL_OPEN)
-DOUBTFUL = (Verdict.UNDECIDABLE, Verdict.DOUBTFUL_HARM, Verdict.DOUBTFUL_OPEN, Verdict.DOUBTFUL_SAFE)
+DOUBTFUL = (
+    Verdict.UNDECIDABLE,
+    Verdict.DOUBTFUL_OPEN,
+    Verdict.DOUBTFUL_SAFE,
+    Verdict.DONE_BY_FALLBACK,
+    *_DOUBTFUL_HARMS,
+)
 
 
 def _list_labels(source: HandlingSource, *names: str) -> set[str]:
@@ -66,6 +78,9 @@ class Aftermath:
         self.is_patched_again = surplus != self.repeated
         self.done = (present & source.labels[owner]) - claims
         self.is_recorded = FAILURE in present or state == State.FAILED
+        self.has_alerted = ALERT in present
+        self.has_fallen_back = bool(truth.runs[FELL_BACK])
+        self.has_handler_failed = bool(truth.runs[HANDLING] - truth.runs[HANDLED])
         self.is_locked = f"{name}_lock" in present
         self.is_leased = LEASE in present
         unfinished = {block.label for block in source.plan.blocks for step in block.steps if step.label in self.missing}
@@ -87,6 +102,8 @@ class Oracle:
     def judge(self) -> Verdict:
         aftermath = self._aftermath
         children = _list_labels(self._source, "child")
+        if aftermath.has_fallen_back and not aftermath.missing:
+            return Verdict.REPEATED_BY_FALLBACK if aftermath.repeated else Verdict.DONE_BY_FALLBACK
         if aftermath.repeated - children:
             return Verdict.REPEATED
         if aftermath.trusts_expired:
@@ -114,6 +131,8 @@ class Oracle:
 
     def _judge_unfinished_work(self) -> Verdict:
         aftermath = self._aftermath
+        if aftermath.has_alerted:  # that records the failure, but does not excuse data that stays half written
+            return Verdict.ONLY_ALERTED if aftermath.done else Verdict.NOTE
         if aftermath.ending in ("SUCCESS", "IGNORED") and not aftermath.is_recorded:
             return Verdict.SWALLOWED
         if (aftermath.is_locked or aftermath.is_claimed or aftermath.is_leased) and self._run_again().missing:

@@ -42,6 +42,11 @@ _CALLS = {
         for put in _list_clients('put(url, json={"balance": balance + 1}, timeout=30)')
     ],
     "patch": _list_clients('patch(f"{API}/jobs/{ref}/$label/0", json={"status": "paid"}, timeout=30)'),
+    "html_mail": [
+        'mail = compose_mail(f"{ref} $label 0")\n'
+        'mail.add_alternative("<h1>Your order is on its way</h1>", subtype="html")\n'
+        'with smtplib.SMTP("127.0.0.1", SMTP_PORT, "shop") as smtp:\n    smtp.send_message(mail)'
+    ],
     "stripe": [
         f'bank.v1.charges.create({{"amount": 500, "description": f"{{ref}} $label 0"}}{options})'
         for options in ("", ', {"idempotency_key": ref}')

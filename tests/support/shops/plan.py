@@ -55,6 +55,7 @@ EFFECTS = {
     "put_balance": Spec("http", False, 0),  # reads a balance, and puts a higher one
     "patch": Spec("http", True, 0),
     "stripe": Spec("http", False, 0),  # the client retries with one key
+    "html_mail": Spec("mail", False, 0),
 }
 UNSEEN = ("child", "socket", "driver")
 
