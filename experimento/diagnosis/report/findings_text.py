@@ -54,7 +54,7 @@ from experimento.output.document import (
 )
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
-from experimento.proof.model.severity import Damage, Occasion, Severity
+from experimento.proof.model.severity import UNRATED, Damage, Occasion, Severity
 from experimento.proof.wording import (
     describe_effect,
     format_difference,
@@ -395,7 +395,8 @@ def _explain_severity(finding: RankedFinding) -> str:
         is_damage_slight = rating.damage.severity is Severity.LOW
         return _("baja, porque {reason}", reason=what_it_leaves if is_damage_slight else what_it_takes)
     is_only_a_doubt = finding.is_undecided and not finding.is_shown
-    if rating.damage.is_always_high and is_only_a_doubt:  # "high, in case a payment is repeated or left unrecorded"
+    names_damage = rating.damage is not UNRATED.damage  # that one only says "work may be lost or repeated"
+    if is_only_a_doubt and names_damage:  # "high, in case a payment is repeated or left unrecorded"
         return _("alta, por si {reason}", reason=what_it_leaves)
     if rating.damage.is_always_high:  # a repeated payment is high however rare its fault is
         return _("alta, porque {reason}", reason=what_it_leaves)
