@@ -134,7 +134,8 @@ def test_a_body_that_ran_twice_is_never_called_harmless():
 def test_a_pipe_gets_the_table_of_crashes_that_the_last_release_documented():
     _headline, _totals, *frame = list_documented_shapes("853cafe3", "--prove")[:5]
     lines = [to_shape(line) for line in render.render_text(TWICE, None).splitlines()]
-    assert lines[:4] == ["# caída (efecto doble: #)", *frame]
+    table = lines[lines.index("# caída (efecto doble: #)") + 1 :]
+    assert table[:3] == frame
     assert f"{TWICE.name}: # riesgo, # demostrado" in lines
 
 
