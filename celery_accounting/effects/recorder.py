@@ -12,7 +12,6 @@ import time
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import partial
 from itertools import count
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -20,8 +19,6 @@ from typing import Any, NamedTuple, TypeVar
 from celery_accounting import faults, pause
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.digests import Digests
-from celery_accounting.effects.faults.handlers import locate_hidden_failure
-from celery_accounting.effects.faults.tracing import ExceptionTracer
 from celery_accounting.effects.grace import GRACE
 from celery_accounting.effects.injection import (
     APPEND_FLAGS,
@@ -37,7 +34,6 @@ from celery_accounting.effects.queries import has_queried
 from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, Action, Effect, EffectKind, Operation, compose
 from celery_accounting.effects.runs import OUTSIDE_TASKS, RUNS, Run, current_run
 from celery_accounting.effects.trail import Trail
-from celery_accounting.faults import FaultEventKind
 from celery_accounting.process_name import PROCESS_NAME
 from celery_accounting.settings import read_folder
 
@@ -153,6 +149,7 @@ class Recorder:
     def __init__(self) -> None:
         self.journal: Any = None
         self.is_enabled = True  # audit hooks cannot be removed, so a process that must record nothing clears this
+        self.before_injection: Callable[[ActiveFault, Run], None] = lambda _active, _run: None
         self._numbers = count(1)
         self._pauses = pause.Pauses(self)
         self._file = _OpenFile()
@@ -288,18 +285,9 @@ class Recorder:
             if self.journal and self._stat_lease():
                 self.journal.miss(exc)
 
-    def log_exception(
-        self, active: ActiveFault, error: BaseException, kind: FaultEventKind = FaultEventKind.RAISED
-    ) -> None:
-        """Add an exception's full name to the log of a fault."""
-        name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
-        active.log(kind, self.process, detail=name)
-
-    def log_failed_handler(self, active: ActiveFault, where: str) -> None:
-        """Add a handler's line, if there is one, to the log of a fault, and let the report quote it."""
-        if where:
-            loaded_files.record_places(self._get_paths().sources, [where], self.read_digests().lease)
-            active.log(FaultEventKind.HANDLER_FAILED, self.process, detail=where)
+    def record_places(self, places: Sequence[str]) -> None:
+        """Let the report quote some lines that have no effect."""
+        loaded_files.record_places(self._get_paths().sources, places, self.read_digests().lease)
 
     def _record_sources(self, operation: Operation, lease: bytes) -> None:
         effects = filter(None, (*operation.effects, operation.uncommitted))
@@ -362,16 +350,9 @@ class Recorder:
         if not active:
             return None
         injection = find_injection(active, run, effect.site, self.process, number)
-        # Tracing would use up the moment that a task has left after its hard time limit.
-        may_trace = active.request.fault is not faults.Fault.TIME_LIMIT and self.read_version() >= 3
-        if injection and may_trace:
-            ExceptionTracer(run, partial(guard, self._log_hidden_failure, active)).start()
+        if injection:
+            self.before_injection(active, run)
         return injection
-
-    def _log_hidden_failure(self, active: ActiveFault, error: BaseException) -> None:
-        if where := locate_hidden_failure(error, active.request.site, is_view=not active.request.task):
-            self.log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
-            self.log_failed_handler(active, where)
 
     def _limit_size(self, path: str) -> None:
         """Remove the file if it is too large and no proof is reading it."""

@@ -10,6 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 from datetime import datetime, timedelta, timezone
+from functools import partial
 from inspect import BoundArguments, signature
 from typing import Any
 
@@ -18,8 +19,10 @@ from celery_accounting.effects.faults.handlers import (
     find_publication_error,
     locate_failed_callback,
     locate_failed_handler,
+    locate_hidden_failure,
     locate_retry,
 )
+from celery_accounting.effects.faults.tracing import ExceptionTracer
 from celery_accounting.effects.injection import DESCENDANT, FAILED_RUN, ActiveFault, marked_request
 from celery_accounting.effects.patching import watch_before, wrap
 from celery_accounting.effects.recorder import RECORDER, guard
@@ -39,6 +42,7 @@ _POLL = 0.005  # seconds
 def watch_application(module: Any) -> None:
     """Watch `send_task`, before it turns a countdown into an ETA or into a route through RabbitMQ's delays."""
     wrap(module.Celery, "send_task", _send_task)
+    RECORDER.before_injection = _trace_handlers
 
 
 def watch_tracer(module: Any) -> None:
@@ -149,8 +153,20 @@ def _log_failed_callback(task: Any, error: BaseException) -> None:
     if not (active and active.request.task == task.request.id and RECORDER.read_version() >= 3):
         return
     if where := locate_failed_callback(error, task.__module__):
-        RECORDER.log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
-        RECORDER.log_failed_handler(active, where)
+        _log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
+        _log_failed_handler(active, where)
+
+
+def _trace_handlers(active: ActiveFault, run: Run) -> None:
+    """Look for handlers that fail, except after a time limit: tracing would use up the moment that they have."""
+    if active.request.fault is not Fault.TIME_LIMIT and RECORDER.read_version() >= 3:
+        ExceptionTracer(run, partial(guard, _log_hidden_failure, active)).start()
+
+
+def _log_hidden_failure(active: ActiveFault, error: BaseException) -> None:
+    if where := locate_hidden_failure(error, active.request.site, is_view=not active.request.task):
+        _log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
+        _log_failed_handler(active, where)
 
 
 def _log_failure(task: Any) -> None:
@@ -159,8 +175,8 @@ def _log_failure(task: Any) -> None:
     if not (error and active and active.request.task == task.request.id):
         return
     if RECORDER.read_version() >= 3:
-        RECORDER.log_exception(active, error)
-    RECORDER.log_failed_handler(active, locate_failed_handler(error, active.request.site))
+        _log_exception(active, error)
+    _log_failed_handler(active, locate_failed_handler(error, active.request.site))
 
 
 def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> None:
@@ -170,8 +186,19 @@ def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> Non
     if not (rejection and active and active.request.task == task.request.id) or active.request.is_permanent:
         return
     if RECORDER.read_version() >= 3 and (error := find_publication_error(rejection)):
-        RECORDER.log_exception(active, error)
-        RECORDER.log_failed_handler(active, locate_retry(rejection, active.request.site))
+        _log_exception(active, error)
+        _log_failed_handler(active, locate_retry(rejection, active.request.site))
+
+
+def _log_exception(active: ActiveFault, error: BaseException, kind: FaultEventKind = FaultEventKind.RAISED) -> None:
+    name = f"{type(error).__module__}.{type(error).__qualname__}".removeprefix("builtins.")
+    active.log(kind, RECORDER.process, detail=name)
+
+
+def _log_failed_handler(active: ActiveFault, where: str) -> None:
+    if where:
+        RECORDER.record_places([where])
+        active.log(FaultEventKind.HANDLER_FAILED, RECORDER.process, detail=where)
 
 
 def _send_task(send_task: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
