@@ -286,11 +286,20 @@ CHECK_BY_HAND = Advice(
     N_("Mire en sus datos qué dejó ese efecto tras el fallo. Si es correcto, acepte este hallazgo con `accept`."),
     N_("La prueba no notará si ese resultado cambia."),
 )
+NARROW_FALLBACK = Advice(
+    "narrow_fallback",
+    N_(
+        "Use el respaldo solo tras un error que descarte la primera llamada, como una conexión rechazada. Tras un "
+        "timeout, pregunte al primer servicio o reinténtelo con la misma clave. Si la segunda llamada no hace ese "
+        "trabajo, acepte este hallazgo con `accept`."
+    ),
+    N_("Mientras el primer servicio no responda, el trabajo espera."),
+)
 UNDECIDED = Cause(
     "undecided",
     N_("la evidencia no decide la causa"),
     "",
-    [GATHER_EVIDENCE, MATCH_IDS, CHECK_BY_HAND],
+    [GATHER_EVIDENCE, MATCH_IDS, CHECK_BY_HAND, NARROW_FALLBACK],
     evidence={
         "ids_unknown": N_(
             "El testigo no tiene su efecto. Los diarios tienen tareas, pero no conocen ninguno de estos ids, ni "

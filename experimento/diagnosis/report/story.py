@@ -155,7 +155,9 @@ def _tell_error(harm: Harm, failed: NextEffect | RequestEffect, report: Diagnosi
         yield _("En el commit de la transacción en que {task} {action}, {fault}.", **values)
     else:
         yield _("Cuando {task} {action}, {fault}.", **values)
-    if harm.is_loss and harm.error and harm.error.failure:
+    if harm.error and harm.failed_handler:
+        yield describe_failed_handler(harm.error)
+    elif harm.is_loss and harm.error and harm.error.failure:
         yield _tell_failure(harm, harm.error)
     elif harm.kind is HarmKind.HALF_DONE:
         yield _("El código captura el error, y anota un fallo.")
@@ -182,8 +184,6 @@ def _tell_reaction(harm: Harm) -> Iterator[str]:
 
 
 def _tell_failure(harm: Harm, error: ErrorResult) -> str:
-    if error.failed_handler:
-        return describe_failed_handler(error)
     if error.lost_retry is LostRetry.EXPIRED:
         return _("El código pide un reintento, pero la tarea caduca (`expires`) durante la espera.")
     if harm.trigger.trial.hits_web:

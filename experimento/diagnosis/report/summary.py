@@ -20,7 +20,7 @@ from experimento.output.document import Bullets, Item, Section, Tone
 from experimento.proof.judge.order import rank_effects
 from experimento.proof.model.harm import Harm
 from experimento.proof.model.mechanism import Mechanism
-from experimento.proof.model.points import name_effect
+from experimento.proof.model.points import Doubt, name_effect
 from experimento.proof.model.severity import Severity
 from experimento.proof.wording import describe_difference, describe_effect
 
@@ -134,7 +134,8 @@ def _describe_worst_effect(report: DiagnosisReport, harm: Harm) -> str:
     work = [effect for effect in harm.effects if name_effect(effect.kind, effect.target) not in report.bookkeeping]
     own_work = [effect for effect in work if effect.task == harm.task]
     candidates = own_work or work or harm.effects
-    worst = min(candidates, key=lambda effect: rank_effects([effect], harm.rating))
+    second_calls = [effect for effect in candidates if effect.doubt is Doubt.SECOND_CALL]
+    worst = min(second_calls or candidates, key=lambda effect: rank_effects([effect], harm.rating))
     if worst.is_partial_total or harm.mechanism is Mechanism.LOST_UPDATE:  # the write itself did happen
         return _("valor erróneo tras {effect}", effect=describe_effect(worst.kind, worst.target))
     return describe_difference(worst, is_error=harm.is_error)

@@ -32,7 +32,7 @@ def separate_handlers(analysis: Analysis, request: ObservedRequest) -> Analysis:
     handling = failed_request.summarize_handling(work, differences)
     differences = [failed_request.doubt_repeat(difference) for difference in differences]
     analysis = replace(analysis, handling=handling)
-    return replace(analysis, differences=[*differences, *list_second_calls(analysis)])
+    return replace(analysis, differences=[*list_second_calls(analysis), *differences])
 
 
 class _FailedRequest:

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from celery_accounting.effects.record import EffectKind
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.names import Guess
-from experimento.proof.model.points import EffectDifference
+from experimento.proof.model.points import Doubt, EffectDifference
 from experimento.proof.model.severity import UNRATED, Damage, Rating, Severity
 
 _COSTLIEST_FIRST = (EffectKind.HTTP, EffectKind.MAIL, EffectKind.PUBLISH, EffectKind.SQL, EffectKind.REDIS)
@@ -35,7 +35,8 @@ def rank_effects(effects: Sequence[EffectDifference], rating: Rating) -> int:
 def rank_harm(harm: Harm) -> tuple[int, ...]:
     """Return a sort key within a finding. Its first harm gives the story, the rating and the remedy."""
     is_low, is_doubt, *likelihood = rank_rating(harm.rating, is_shown=harm.kind is not HarmKind.UNDECIDED)
-    is_plain_bug = bool(harm.failed_handler) or harm.restarts_batch
+    has_second_call = any(effect.doubt is Doubt.SECOND_CALL for effect in harm.effects)
+    is_plain_bug = bool(harm.failed_handler) or harm.restarts_batch or has_second_call
     is_narrow = bool(harm.racy_lock)  # an atomic lock would not end a race that needs only one hold
     clarity = (not is_plain_bug, is_narrow, harm.trial.spec.is_kill)  # an error is easier to reproduce than a kill
     complications = (not harm.effects, harm.trigger.lets_effect_happen, harm.trigger.is_permanent)

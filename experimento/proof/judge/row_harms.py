@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from celery_accounting.effects.record import EffectKind
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import RETRIED
-from experimento.causes.model import CHECK_BY_HAND, GATHER_EVIDENCE, UNDECIDED, Fact
+from experimento.causes.model import CHECK_BY_HAND, GATHER_EVIDENCE, NARROW_FALLBACK, UNDECIDED, Fact
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.mechanism import MECHANISMS
 from experimento.proof.model.points import (
@@ -123,7 +123,8 @@ def _is_explained(effect: EffectDifference, row: CrashRow, known: _KnownHarms) -
     if has_given_up and effect.deviation in (Deviation.MISSING, Deviation.UNEXPECTED):
         return True
 
-    if effect.deviation.is_harm:  # it is missing or repeated, so some harm has to list it
+    # Some harm has to list what is missing or repeated, and what may be a second charge.
+    if effect.deviation.is_harm or effect.doubt is Doubt.SECOND_CALL:
         return known.lists(effect)
 
     if row.is_counted:  # the agent or a witness counted the effects, which settles the remaining doubts
@@ -198,6 +199,8 @@ def has_unknown_task(row: CrashRow) -> bool:
 def _make_doubt(row: CrashRow, evidence: Fact, effects: Sequence[EffectDifference]) -> Harm:
     """Return an undecided harm. The user can check doubtful effects by hand, but an unknown end needs more evidence."""
     remedy = CHECK_BY_HAND if effects and not has_unknown_task(row) else GATHER_EVIDENCE
+    if any(effect.doubt is Doubt.SECOND_CALL for effect in effects):
+        remedy = NARROW_FALLBACK
     doubt = Harm.blame(HarmKind.UNDECIDED, row.point, UNDECIDED.blame(evidence, remedy=remedy), effects)
     return replace(doubt, rating=row.doubt_rating)
 

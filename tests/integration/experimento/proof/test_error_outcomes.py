@@ -12,6 +12,7 @@ from experimento.causes.trials import Trial
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.judge.continuation import Continuation
 from experimento.proof.judge.excuses import list_excused
+from experimento.proof.judge.row_harms import add_error_doubt
 from experimento.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Crash, Evidence, Observation
@@ -533,7 +534,10 @@ def test_the_calls_that_share_a_key_count_once(bench):
 )
 def test_a_second_call_after_a_lost_answer_may_repeat_the_work(bench, work, handler, outcome):
     evidence, usual = record_error(bench, f"try: {work} | except OSError: {handler}", "1 answer_lost")
-    assert judge_trial(evidence, usual).error.outcome == outcome
+    row = add_error_doubt(judge_trial(evidence, usual))
+
+    assert row.error.outcome == outcome
+    assert [finding.remedy.value for finding in row.findings] == ["narrow_fallback"] * (outcome == "undecided")
 
 
 @pytest.mark.parametrize(
