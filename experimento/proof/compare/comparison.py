@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
+from experimento.proof.compare.bookkeeping import find_payments
 from experimento.proof.compare.changes import ChangeCounter, Tally, are_equal
 from experimento.proof.compare.claims import name_key
 from experimento.proof.compare.content import has_other_words, list_changed_fields
@@ -24,7 +25,7 @@ from experimento.proof.compare.row_values import RowFinding
 from experimento.proof.compare.rows import RowComparison
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import RELAY, WEB, Owner, Recording, Site
+from experimento.proof.model.recording import RELAY, WEB, OwnedEffect, Owner, Recording, Site
 
 
 class Reference:
@@ -523,9 +524,11 @@ class _Comparison:
         caller = self._reference.find_caller(effect)
         own_line = self._reference.effects.get(site, effect).own_line
         task = self._reference.name_owner(site.owner)
-        return EffectDifference(
+        difference = EffectDifference(
             deviation, task, effect.kind, effect.target, effect.where, count, expected, caller, own_line=own_line
         )
+        payments = find_payments([OwnedEffect(site.owner, effect)], self._reference.declared)
+        return replace(difference, is_payment=bool(payments))
 
 
 def _is_judged_by_calls(effect: Effect) -> bool:

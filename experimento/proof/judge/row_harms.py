@@ -79,7 +79,7 @@ def list_hidden_doubts(
         return []
 
     # The row's rating may be that of a repeated payment, which does not make a doubtful child process one.
-    may_doubt_be_payment = not doubts or any(effect.kind is EffectKind.HTTP for effect in doubts)
+    may_doubt_be_payment = not doubts or any(map(_may_be_payment, doubts))
     if known.has_repeated_payment and not may_doubt_be_payment:
         row = replace(row, doubt_rating=row.doubt_rating._replace(damage=Damage.UNKNOWN))
     evidence = Fact.of(fact, subjects=", ".join(dict.fromkeys(names)))
@@ -113,6 +113,12 @@ class _KnownHarms:
     def _explaining(self) -> list[Harm]:
         """The harms that account for their effects: the fault's own outcomes, and any that is accepted."""
         return [harm for harm in self.harms if harm.is_crash_outcome or harm in self.accepted]
+
+
+def _may_be_payment(effect: EffectDifference) -> bool:
+    if effect.is_payment is None:
+        return effect.kind is EffectKind.HTTP
+    return effect.is_payment
 
 
 def _is_explained(effect: EffectDifference, row: CrashRow, known: _KnownHarms) -> bool:

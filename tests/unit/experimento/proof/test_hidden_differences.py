@@ -8,6 +8,7 @@ from celery_accounting.effects.record import Action
 from experimento.causes.trials import Trial
 from experimento.proof.judge.row_harms import list_hidden_doubts, list_row_harms
 from experimento.proof.judge.verdict import judge_trial
+from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Overlap
 from experimento.proof.model.points import Rival
 from experimento.proof.model.row import SecondRun
@@ -78,6 +79,26 @@ def test_a_lost_update_is_found_beside_another_race_or_a_doubt(extra_effects, di
     row = judge_trial(replace(evidence, crash=crash, overlap=Overlap(sequence.observation, SecondRun.ENDED)), usual)
 
     assert list_differences(row.effects) == differences
+
+
+@pytest.mark.parametrize(
+    ("kind", "target", "treatments", "severity"),
+    [
+        ("process", "transfer", {}, "low"),
+        ("process", "transfer", {"process transfer": "payment"}, "high"),
+        ("http", "POST bank.test/refunds", {}, "high"),
+        ("http", "POST bank.test/refunds", {"http POST bank.test/refunds": "work"}, "low"),
+    ],
+)
+def test_a_doubt_beside_an_accepted_charge_is_high_only_if_it_is_a_payment_too(kind, target, treatments, severity):
+    charge = call("http", "POST bank.test/charges")
+    evidence, usual = make_trial([charge], [charge, charge, call(kind, target, line=2)])
+    row = judge_trial(evidence, replace(usual, declared=Declarations({"work": False}, treatments)))
+    repeats = [harm for harm in list_row_harms(row, ()) if harm.is_repeat]
+
+    (doubt,) = list_hidden_doubts(row, repeats, accepted=repeats)
+
+    assert doubt.severity == severity
 
 
 DELETE = call("http", "DELETE search.test/items/*", Action.REMOVE, line=2)
