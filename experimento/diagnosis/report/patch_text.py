@@ -102,10 +102,7 @@ SENTENCES = {
     ),
     "no_errors": N_("Los errores y sus reintentos. Añada `--errors`."),
     "no_overlaps": N_("Dos ejecuciones de una tarea a la vez. Añada `--overlaps`."),
-    "low_overlaps": N_(
-        "Los solapes, porque aquí ninguno puede ser grave: cada tarea se publica una vez, o su intervalo supera los 15 "
-        "min y mil veces su duración. Para probarlos, quite `--severity high`."
-    ),
+    "low_overlaps": N_("Los solapes: para probarlos, quite `--severity high`."),
     "shared_deploys": N_("Un despliegue durante cada tarea breve: con `--severity high`, comparten uno."),
     "shared_holds": N_("El tic siguiente en cada pausa de una tarea hija: con `--severity high`, comparten un ensayo."),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),

@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
+from experimento.proof.model.points import EffectDifference
 
 
 class Place(NamedTuple):
@@ -200,6 +201,6 @@ def is_deletion(effect: Effect) -> bool:
     return effect.action is Action.REMOVE or effect.target.startswith(("DEL ", "UNLINK "))
 
 
-def name_key(effect: Effect) -> str:
+def name_key(effect: Effect | EffectDifference) -> str:
     """Return the masked key of an effect on Redis: `lock:*` for `SET lock:*`."""
     return effect.target.partition(" ")[2]

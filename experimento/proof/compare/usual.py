@@ -24,7 +24,7 @@ from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.variation import list_variants
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
-from experimento.proof.model.points import RequestEffect, name_effect
+from experimento.proof.model.points import RequestEffect, name_effect, name_host
 from experimento.proof.model.recording import (
     WEB,
     OwnedEffect,
@@ -452,10 +452,5 @@ def _may_have_nothing_to_delete(call: Effect, effects: Sequence[Effect]) -> bool
     if call.action is not Action.REMOVE:
         return False
     calls = [effect for effect in effects if effect.kind is EffectKind.HTTP]
-    actions_at_host = {other.action for other in calls if _name_host(other) == _name_host(call)}
+    actions_at_host = {other.action for other in calls if name_host(other.target) == name_host(call.target)}
     return bool(actions_at_host) and Action.UNSURE not in actions_at_host
-
-
-def _name_host(call: Effect) -> str:
-    _method, _blank, address = call.target.partition(" ")
-    return address.partition("/")[0]

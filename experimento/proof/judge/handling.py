@@ -9,7 +9,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes
+from experimento.proof.compare.claims import Claims, Write, is_stored, list_column_writes, name_key
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.compare.row_history import RequestRows
@@ -18,7 +18,7 @@ from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_ru
 from experimento.proof.judge.model import Analysis, Handling
 from experimento.proof.judge.second_calls import is_sent_to_log, list_second_calls
 from experimento.proof.model.names import Guess
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference, name_host
 from experimento.proof.model.recording import HANDLER, WEB, OwnedEffect, Site, list_row_changes
 
 _Change = tuple[Site, str | None]  # a site and a column; None for a whole row, or for an effect without rows
@@ -314,19 +314,7 @@ def may_undo(call: Effect, done: Effect | EffectDifference) -> bool:
     if call.kind is not done.kind:
         return False
     if call.kind is EffectKind.REDIS:
-        return is_stored(call) and _name_address(call.target) == _name_address(done.target)
+        return is_stored(call) and name_key(call) == name_key(done)
     if call.kind is not EffectKind.HTTP or is_sent_to_log(call, done):
         return False
-    return _name_host(call.target) == _name_host(done.target)
-
-
-def _name_address(target: str) -> str:
-    """Return `stock:*` for `DECRBY stock:*`."""
-    _command, _blank, address = target.partition(" ")
-    return address
-
-
-def _name_host(target: str) -> str:
-    """Return `bank.test` for `POST bank.test/charges`."""
-    host, _slash, _path = _name_address(target).partition("/")
-    return host
+    return name_host(call.target) == name_host(done.target)

@@ -219,6 +219,12 @@ def name_effect(kind: str, target: str) -> str:
     return str(kind) if kind == EffectKind.MAIL else f"{kind} {target}".strip()
 
 
+def name_host(target: str) -> str:
+    """Return `bank.test` for `POST bank.test/charges`."""
+    _method, _blank, address = target.partition(" ")
+    return address.partition("/")[0]
+
+
 def list_lines(effect: EffectDifference | NextEffect | RequestEffect) -> list[str]:
     """Return the source lines of an effect from the outside in: the task's own line, and then its helpers'."""
     first_line = effect.own_line or effect.caller
