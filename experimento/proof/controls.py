@@ -13,13 +13,12 @@ from comun.i18n.language import _
 from experimento.output.terminal import echo
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.verdict import judge_trial
-from experimento.proof.model.evidence import NO_CRASH, Evidence, Observation
+from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.points import Deviation
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.damage import DamagedRequest, find_work_state
-from experimento.proof.observe.follower import Follower
+from experimento.proof.observe.follower import Follower, judge_baseline
 from experimento.proof.observe.probe import Probe
-from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.results import ProofResults
 from experimento.proof.wording import format_outcome, format_point
 
@@ -43,6 +42,8 @@ def recheck_values(follower: Follower, results: ProofResults) -> None:
     rows = [judge_trial(results.trials[row.point], usual) if row.point in results.trials else row for row in old_rows]
     results.usual = usual
     results.rows[:] = rows
+    for trial in suspects:
+        follower.damage.revise(trial.sent_at, find_work_state(trial, usual))
     for old, new in zip(old_rows, rows, strict=True):
         if format_outcome(new) != format_outcome(old):
             echo(f"{format_point(new.point)}: {format_outcome(new)}")
@@ -104,8 +105,9 @@ def _send_control(follower: Follower) -> Observation | None:
 
     def send_and_judge(probe: Probe) -> tuple[CrashRow, Probe]:
         probe.send()
-        evidence = Evidence(NO_CRASH, probe.id, wait_for_state(probe))
-        return judge_trial(evidence, usual=None), probe
+        row = judge_baseline(probe, follower.postponed)
+        follower.damage.note_uncrashed(probe, row)
+        return row, probe
 
     try:
         row, probe = follower.run_request(send_and_judge)

@@ -62,7 +62,12 @@ class DamageLog:
         """Note that a relay or a sweeper may have finished a request after the proof last saw it."""
         request = self._by_time.get(sent_at)
         if request and request.state is WorkState.UNFINISHED:
-            self._by_time[sent_at] = replace(request, state=WorkState.UNKNOWN)
+            self.revise(sent_at, WorkState.UNKNOWN)
+
+    def revise(self, sent_at: float, state: WorkState | None) -> None:
+        """Give a listed request another state, or take it off the list with None."""
+        if request := self._by_time.get(sent_at):
+            self._by_time[sent_at] = replace(request, state=state) if state else None
 
     def note_uncrashed(self, probe: Probe, row: CrashRow) -> None:
         """Store the state of a request without a fault. One that was refused before any effect is intact."""

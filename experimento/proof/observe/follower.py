@@ -262,7 +262,7 @@ class Follower:
         """
         was_accepted = bool(probe.id)
         if was_accepted:
-            return self._record_uncrashed(_judge_baseline(probe, self.postponed), probe)
+            return self._record_uncrashed(judge_baseline(probe, self.postponed), probe)
         if not isinstance(miss, Refused):
             return None
         request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
@@ -416,7 +416,7 @@ class Follower:
                 return _make_unknown_row(exc, probe), probe
             if finds_siblings:
                 probe.discover_siblings()
-            return _judge_baseline(probe, self.postponed), probe
+            return judge_baseline(probe, self.postponed), probe
 
         while True:
             row, probe = self.run_request(send_and_judge)
@@ -581,7 +581,7 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
     return list_new_sites()
 
 
-def _judge_baseline(probe: Probe, postponed: PostponedTasks) -> CrashRow:
+def judge_baseline(probe: Probe, postponed: PostponedTasks) -> CrashRow:
     """Wait for the end of a request that was sent without a fault, and return its row."""
     began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
     try:
