@@ -193,31 +193,35 @@ def _tell_failure(harm: Harm, error: ErrorResult) -> str:
 
 def _tell_overlap(harm: Harm, report: DiagnosisReport) -> str:
     task = _name_task(harm.trigger.task)
+    overlap = harm.row.overlap if harm.row else None
     if harm.racy_lock:
         return _(
             "Dos ejecuciones de {task} encuentran libre su bloqueo o su marca, y las dos lo toman ({where}).",
             task=task,
             where=clean(harm.racy_lock, 400),
         )
-    if harm.row and harm.row.overlap and harm.row.overlap.foreign_release:
+    if overlap and overlap.foreign_release:
         return _(
             "Una ejecución de {task} tiene el bloqueo. Otra es rechazada, pero lo borra ({where}). Entra una tercera.",
             task=task,
-            where=clean(harm.row.overlap.foreign_release, 200),
+            where=clean(overlap.foreign_release, 200),
         )
     if not harm.gap:
         return _("Mientras {task} espera su turno, el tic siguiente encuentra el mismo trabajo pendiente.", task=task)
+    action = _describe_action(harm.gap, report)
+    if overlap and overlap.repeats_in_sequence:  # a task that always inserts its row may read no data at all
+        return _("Justo antes del paso en que {task} {action}, empieza otra ejecución.", task=task, action=action)
     is_read = harm.trigger.effect and harm.trigger.effect.is_read
     if harm.gap.kind is EffectKind.SQL and not is_read:  # a lock around that line may be gone by the commit
         return _(
             "{task} {action}. Antes de su commit empieza otra ejecución, y encuentra los datos anteriores.",
             task=task,
-            action=_describe_action(harm.gap, report),
+            action=action,
         )
     return _(
         "Justo antes del paso en que {task} {action}, empieza otra ejecución, y encuentra los mismos datos.",
         task=task,
-        action=_describe_action(harm.gap, report),
+        action=action,
     )
 
 

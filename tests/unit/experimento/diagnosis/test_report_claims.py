@@ -209,3 +209,15 @@ def test_the_only_gap_is_named_in_any_order_and_only_if_the_others_were_tried():
 def test_a_doubt_about_a_payment_does_not_say_that_it_was_repeated(tmp_path):
     text = render_in_english(load_recording("errors-1201", tmp_path).replay())
     assert "Severity: high, in case a payment is repeated" in text.partition(". Undecided · ")[2]
+
+
+@pytest.mark.parametrize("repeats_in_sequence", [False, True])
+def test_a_task_that_repeats_in_sequence_too_is_not_said_to_find_old_data(tmp_path, repeats_in_sequence):
+    diagnosis = load_recording("races/overlap-reminder", tmp_path).replay()
+    rows = [
+        replace(row, overlap=replace(row.overlap, repeats_in_sequence=repeats_in_sequence))
+        for row in diagnosis.overlap_rows
+    ]
+    text = render_in_english(replace(diagnosis, crashes=tuple(rows)))
+    assert "another run starts" in text
+    assert ("starts and finds" in text) is not repeats_in_sequence
