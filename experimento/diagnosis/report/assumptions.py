@@ -22,12 +22,10 @@ _SENTENCES = {
     MEASURED: N_("Medido en esta máquina. Para fijar la gravedad, ponga en `[app]`:"),
     "ran_long": N_("En `brief_tasks`, pero tardó 1 s o más: {tasks}."),
     "quick_mocks": N_("Breve aquí, pero llama al exterior: {tasks}. Si es lenta en producción, va en `long_tasks`."),
-    "guessed_payment": N_("Parecen pagos. Si no, ponga en `[app]`:"),
-    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si no, ponga en `[app]`:"),
-    "guessed_work": N_("No parecen pagos. Si lo son, ponga en `[app]`:"),
-    "guessed_column": N_(
-        "Parecen guardar un fallo, o la hora de un reintento o de una escritura. Si no, ponga en `[app]`:"
-    ),
+    "guessed_payment": N_("Parecen pagos. Si alguno no lo es, ponga en `[app]`:"),
+    "guessed_bookkeeping": N_("Parecen registros auxiliares. Si alguno no lo es, ponga en `[app]`:"),
+    "guessed_work": N_("No parecen pagos. Si alguno lo es, ponga en `[app]`:"),
+    "guessed_column": N_("Estas columnas parecen guardar un fallo o una hora. Si alguna no, ponga en `[app]`:"),
 }
 _COLUMN_GUESSES = (Guess.FAILURE, Guess.RETRY_TIME, Guess.LAST_WRITE)
 

@@ -77,8 +77,8 @@ SENTENCES = {
     "choice": N_(
         "Ningún plazo cubre eso con margen sin pasar de {acceptable}, así que hay que elegir. Con {timeout} la tarea "
         "no se repite, y los mensajes de un trabajador muerto esperan ese tiempo. Para que esperen menos, acorte los "
-        "reintentos, los límites de tiempo o `worker_prefetch_multiplier`; o ponga `visibility_timeout` en {option} y "
-        "acepte que la tarea pueda repetirse."
+        "reintentos, las ETA, los límites de tiempo o `worker_prefetch_multiplier`; o ponga `visibility_timeout` en "
+        "{option} y acepte que la tarea pueda repetirse."
     ),
     "chosen_timeout": N_(
         "Alguien eligió un plazo de visibilidad de {timeout}, quizá por una ETA que los diarios no muestran, así que "

@@ -85,7 +85,7 @@ def _warn(report: DiagnosisReport, tasks: Iterable[str]) -> str:
     if inconclusive:
         sentences.append(
             _(
-                "Las segundas ejecuciones probadas no descartan una repetición, así que compruébelo primero: {tasks}.",
+                "Ningún ensayo descarta que una segunda ejecución repita efectos, así que compruébelo antes: {tasks}.",
                 tasks=_join(inconclusive),
             )
         )

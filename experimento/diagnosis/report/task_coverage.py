@@ -49,7 +49,7 @@ def build_remaining_trials(report: DiagnosisReport) -> Document:
     blocks = list(_build_untried(report))
     if report.brief_tasks:
         advice = _(
-            "Se omitieron fallos dentro de {tasks}. Ponga en `long_tasks` las que tarden 1 s o más en producción.",
+            "Se omitieron fallos raros dentro de {tasks}. Si alguna tarda 1 s o más en producción, va en `long_tasks`.",
             tasks=format_task_names(report.brief_tasks),
         )
         blocks.append(Paragraph([quote(advice)]))

@@ -37,7 +37,7 @@ STOPPED = StoppedProcess("worker", WHY, "exec celery -A shop worker")
 PATCH = Patch((Snippet(Fact("in_app"), ("app.conf.task_acks_late = True",)),))
 SEEN = "A second run repeated effects, so prevent that first: "
 UNTRIED = "A second run was not tried or was undecided, so first check that it repeats no effect: "
-TRIED = "The second runs that were tried do not rule out a repeat, so check that first: "
+TRIED = "No trial rules out that a second run repeats effects, so check that first: "
 UNSEEN_MAIL = EffectDifference(Deviation.UNSEEN, "work", BODY[2].kind, BODY[2].target, BODY[2].where)
 DOUBT = add_error_doubt(replace(fail(1, ErrorOutcome.UNDECIDED), effects=(UNSEEN_MAIL,)))
 HARMLESS_CRASH = replace(crash(BODY, len(BODY)), outcome=CrashOutcome.RAN_TWICE, is_counted=True)
