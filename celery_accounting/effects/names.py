@@ -24,6 +24,18 @@ _SETBACK_WORD = re.compile(
         | revis(?:ar|i[oó]n)
     )"""
 )
+_INABILITY = re.compile(r"(?i)(?<![a-z])(?:could.?no?.?t|unable|no.se.pudo)")
+_MESSAGE_NAME = re.compile(
+    r"(?i)(?:^|[._])(?:text|message|msg|content|subject|title|summary|body|details?|mensaje|texto|asunto|titulo)?$"
+)
+_OUTCOME_NAME = re.compile(
+    r"""(?ix)
+    (?: state | status | event | type | kind | level | severity | result | outcome | action
+      | estado | evento | tipo | nivel | resultado ) $
+    | (?: ^ | \. ) (?: fail(?!.?over) | err | exception | fall[oi] )  # `error.code`, not `primary_error`
+    """
+)
+_ASIDE_NAME = re.compile(r"(?i)meta|primar|previous|original|first|fallback|fail.?over|backup|anterior|respaldo")
 _SUCCESS_NAME = re.compile(r"(?i)(?<![a-z])(?:ok|success|succeeded|sent|delivered|exito|enviad[oa]|entregad[oa])$")
 _FLAG = re.compile(r"(?i)|1|x|true|yes|ok|done|sent|[a-z]+(?:ed|[ai]d[ao])")
 _IDEMPOTENCY_HEADER = re.compile(r"idempoten|^paypal-request-id$|^repeatability-request-id$")
@@ -144,6 +156,18 @@ def has_wrapped_function(variables: Iterable[str]) -> bool:
 def is_settings_module(name: str) -> bool:
     """Return whether a module is named like one of settings: `shop.config.production`."""
     return bool(_SETTINGS.search(name))
+
+
+def is_failure_report(field: str, text: str) -> bool:
+    """Return whether a call's field says that the call is about a failure, as `status: failed` or `error: timeout` do.
+
+    A second provider may be told why it is asked, as in `note: primary failed`. That is no report.
+    """
+    if _ASIDE_NAME.search(field):
+        return False
+    if _MESSAGE_NAME.search(field):
+        return bool(list_failure_words(f"{field} {text}") or _INABILITY.search(text))
+    return bool(_OUTCOME_NAME.search(field) and list_failure_words(f"{field} {text}"))
 
 
 def list_failure_words(text: str) -> list[str]:

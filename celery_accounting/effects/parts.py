@@ -13,11 +13,12 @@ from contextlib import suppress
 from itertools import islice
 
 from celery_accounting.effects.digests import Digests, shorten_to_word
-from celery_accounting.effects.names import is_state_name, list_failure_words, list_setback_words
+from celery_accounting.effects.names import is_failure_report, is_state_name, list_failure_words, list_setback_words
 from celery_accounting.effects.stamps import MAX_PARSED
 
 FAILURE = "failure"  # the name of the part that stands for all the places with a word such as `error`
 SETBACK = "setback"  # the same, for a weaker sign such as `bounced`
+REPORT = "report"  # of an HTTP call: empty unless it reports a failure. Agents before 1.9.4 leave it out
 BLANK = "blank"  # with a column's name, the part of an empty text or a zero
 
 _MAX_NODES = 128  # of a document, those nearest its top first
@@ -45,6 +46,12 @@ def describe_parts(digests: Digests, values: Mapping[str, object]) -> dict[str, 
         setbacks = list_setback_words(path, text if isinstance(leaf, str) else leaf)
         signs[SETBACK].update(f"{path} {word}" for word in setbacks)
     return parts | {name: digests.identify(words) for name, words in signs.items() if words}
+
+
+def describe_report(digests: Digests, fields: Mapping[str, object]) -> dict[str, str]:
+    """Return the part REPORT of an HTTP call with these fields. A whole body has the name ""."""
+    reports = [path for path, leaf in _list_leaves(fields) if leaf and is_failure_report(path, str(leaf)[:_MAX_TEXT])]
+    return {REPORT: digests.identify(reports) if reports else ""}
 
 
 def _list_leaves(values: Mapping[str, object]) -> Iterator[tuple[str, str | int]]:

@@ -6,11 +6,11 @@ import re
 from collections.abc import Callable
 from hashlib import blake2b
 from typing import Any
-from urllib.parse import unquote_plus
+from urllib.parse import parse_qsl, unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
 from celery_accounting.effects.names import is_aws_read, is_idempotency_header
-from celery_accounting.effects.parts import describe_parts
+from celery_accounting.effects.parts import describe_parts, describe_report
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -147,8 +147,16 @@ class HttpCall:
         completes_upload = self._method == "POST" and _UPLOAD_ID.search(self._path)
         is_draft = self._is_multipart_upload and not completes_upload
         parts = describe_parts(digests, {"": text, "url": url})
+        if digests:
+            parts |= describe_report(digests, self._list_fields(text))
         effect = effect._replace(content=content, parts=parts, is_new=is_draft, payment_word=self._payment_word)
         return describe_wait(effect, self._timeout)
+
+    def _list_fields(self, body: str) -> dict[str, str]:
+        """Return the fields of the query and of a form. Any other body is one field, whose name is empty."""
+        _path, _mark, query = self._path.partition("?")
+        body_fields = parse_qsl(body) if "urlencoded" in self._content_type else []
+        return dict([*parse_qsl(query), *(body_fields or [("", body)])])
 
     def _decode_body(self) -> str:
         """Return the body as text, without chunking, URL encoding and the random multipart boundary."""

@@ -16,7 +16,7 @@ from experimento.proof.compare.row_history import RequestRows
 from experimento.proof.judge.attribution import HandlerFinder
 from experimento.proof.judge.excuses import RecordedFailure, find_bookkeeping_rule, list_changes
 from experimento.proof.judge.model import Analysis, Handling
-from experimento.proof.judge.second_calls import is_sent_to_log, list_second_calls
+from experimento.proof.judge.second_calls import is_sent_to_log, list_second_calls, may_replace_failed_call
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import Deviation, Doubt, EffectDifference, name_host
 from experimento.proof.model.recording import HANDLER, WEB, OwnedEffect, Site, list_row_changes
@@ -215,7 +215,7 @@ class _FailedRequest:
         is_lasting = owned.site in self._lasting_sites
         if not RecordedFailure.is_record(owned.effect, self._analysis.declared, is_lasting=is_lasting):
             return False
-        if self._is_metric(owned.effect):
+        if self._is_metric(owned.effect) or may_replace_failed_call(owned.effect, self._analysis):
             return False
         return not _is_overwritten(owned.effect, self._own_effects)
 

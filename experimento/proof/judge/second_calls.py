@@ -4,11 +4,11 @@ The first provider makes a charge, and its answer is lost. The handler then asks
 once, so no count shows the repeat. Only the services know what the two calls did, so the result is undecided.
 """
 
-from celery_accounting.effects.parts import FAILURE, SETBACK
+from celery_accounting.effects.parts import FAILURE, REPORT, SETBACK
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.judge.model import Analysis
 from experimento.proof.model.names import Guess
-from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference, NextEffect
 from experimento.proof.model.recording import has_idempotency_key
 
 
@@ -34,11 +34,20 @@ def list_second_calls(analysis: Analysis) -> list[EffectDifference]:
     return list(dict.fromkeys(doubts))
 
 
-def is_sent_to_log(call: Effect, work: Effect | EffectDifference) -> bool:
+def is_sent_to_log(call: Effect, work: Effect | EffectDifference | NextEffect) -> bool:
     """Return whether a call goes to an address such as `/alerts` or `/logs`, and the work itself does not."""
     if call.kind is not EffectKind.HTTP:
         return False
     return Guess.LOG_ADDRESS.fits(call.target) and not Guess.LOG_ADDRESS.fits(work.target)
+
+
+def may_replace_failed_call(call: Effect, analysis: Analysis) -> bool:
+    """Return whether a handler's HTTP call may do a failed call's work, even if it has `"note": "primary failed"`."""
+    failed = analysis.failed_effect
+    is_failed_message = failed.kind in (EffectKind.HTTP, EffectKind.MAIL) and not failed.is_read
+    if not is_failed_message or call.kind is not EffectKind.HTTP:
+        return False
+    return not (is_sent_to_log(call, failed) or _list_failure_signs(call))
 
 
 def _may_repeat(call: Effect, first: Effect, analysis: Analysis) -> bool:  # noqa: PLR0911 - one per rule
@@ -84,8 +93,14 @@ def _reports_failure(call: Effect, first: Effect, analysis: Analysis) -> bool:
     if call.kind is EffectKind.MAIL and has_every_word:  # the same recipient gets "Your receipt (HTML failed)"
         return False
     # If the work itself says "payment failed", that word tells nothing.
-    new_signs = call.parts.keys() - first.parts.keys()
-    if FAILURE in new_signs:
-        return True
-    # "Could not send the receipt" is an alert's subject. But `"status": "pending"` may be in any provider's body.
-    return call.kind is EffectKind.MAIL and SETBACK in new_signs
+    return bool(_list_failure_signs(call) - first.parts.keys())
+
+
+def _list_failure_signs(call: Effect) -> set[str]:
+    """Return the parts by which a call reports a failure, as with `"status": "failed"` or "Could not send it"."""
+    signs = {FAILURE, SETBACK}.intersection(call.parts)
+    if call.kind is EffectKind.MAIL:  # these come from its subject
+        return signs
+    if REPORT in call.parts:  # the agent knows whether they are only in a field such as `note`
+        return signs if call.parts[REPORT] else set()
+    return signs - {SETBACK}  # `"status": "pending"` may be in any provider's body
