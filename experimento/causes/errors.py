@@ -9,7 +9,7 @@ from experimento.causes.effects import (
     REPAIR_LEFTOVERS,
     UNIQUE_KEY,
 )
-from experimento.causes.model import Advice, Cause
+from experimento.causes.model import NARROW_FALLBACK, Advice, Cause
 from experimento.causes.trials import Trial
 from experimento.causes.uncommitted import PUBLISH_ON_COMMIT
 
@@ -247,6 +247,7 @@ RETRY_REPEATS = Cause(
         SKIP_SECOND_MESSAGE,
         UNIQUE_KEY,
         OUTLAST_WAIT,
+        NARROW_FALLBACK,
     ],
     Trial.TASK_ERROR,
     evidence={"error_injected": N_("Se hizo fallar `{where}` ({kind} `{target}`).")},

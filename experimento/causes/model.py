@@ -290,8 +290,8 @@ NARROW_FALLBACK = Advice(
     "narrow_fallback",
     N_(
         "Use el respaldo solo tras un error que descarte la primera llamada, como una conexión rechazada. Tras un "
-        "timeout, pregunte al primer servicio o reinténtelo con la misma clave. Si la segunda llamada no hace ese "
-        "trabajo, acepte este hallazgo con `accept`."
+        "timeout, pregunte al primer servicio o reinténtelo con la misma clave. La prueba no ve qué hace el respaldo, "
+        "así que acepte con `accept` la duda que quede."
     ),
     N_("Mientras el primer servicio no responda, el trabajo espera."),
 )

@@ -361,6 +361,8 @@ def describe_difference(difference: EffectDifference, *, is_error: bool = False)
 def _describe_count(difference: EffectDifference, effect: str) -> str:
     if not difference.count:
         return _("falta {effect}", effect=effect)
+    if difference.second_target:
+        return _("{effect}, y otra vez a {target}", effect=effect, target=clean(difference.second_target, 120))
     if not difference.expected:
         return _("{effect} que solo hace una repetición", effect=effect)
     if difference.count != 2 or difference.expected != 1:

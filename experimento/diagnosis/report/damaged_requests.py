@@ -48,7 +48,7 @@ def _name_request(request: DamagedRequest) -> str:
 
 
 def _format_time(request: DamagedRequest) -> str:
-    return f"{datetime.fromtimestamp(request.sent_at).astimezone():%H:%M:%S}"
+    return datetime.fromtimestamp(request.sent_at).astimezone().time().isoformat("milliseconds")
 
 
 def _build_details(report: DiagnosisReport) -> Iterator[Details]:

@@ -229,13 +229,14 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
             continue
         line = _format_line(row.point.effect)
         note = describe_noted_error(row)
+        handler_lines = [describe_failed_handler(row.error)] if row.error.failed_handler else []
         if row.error.outcome is ErrorOutcome.GAVE_UP and row.lacks_work:  # one item, whatever the number of attempts
             if row.error.left and not row.point.lets_effect_happen:
                 note += "; " + _("queda: {effect}", effect=_format_line(row.error.left[-1]))
             exhausted.setdefault(line, f"{line}: {note}")
-            lines_by_note[_("un error que persiste agota los reintentos")].append(exhausted[line])
+            lines_by_note[_("un error que persiste agota los reintentos")] += [exhausted[line], *handler_lines]
         else:
-            lines_by_note[note].append(_("si falla: {effect}", effect=line))
+            lines_by_note[note] += [_("si falla: {effect}", effect=line), *handler_lines]
     for note, exceptions in _collect_losing_exceptions(report.error_rows).items():
         advice = _('reintente {errors}; con `[app] lost_work = "high"`, esto es un hallazgo', errors=exceptions)
         lines_by_note[note].insert(0, advice)

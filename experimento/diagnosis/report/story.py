@@ -290,6 +290,9 @@ def _tell_result(harm: Harm, report: DiagnosisReport, told_lines: Sequence[list[
             n=count(told[0].count),
             expected=count(told[0].expected),
         )
+    elif harm.is_repeat and told[0].second_target:
+        target = clean(told[0].second_target, 120)
+        yield _("Así que {task} llama también a `{target}`.", task=_name_task(task), target=target)
     elif harm.is_repeat:
         yield _("Así que {task} {action} de nuevo.", task=_name_task(task), action=conjunction.join(actions))
         if columns := [name for effect in told for name in effect.changed if name != effect.target]:

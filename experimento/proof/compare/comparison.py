@@ -374,7 +374,18 @@ class _Comparison:
             count = max(len(applied_calls), expected + 1)
         else:  # only some of a site's files are left, or some items were added twice and others not at all
             count = expected + surplus
-        yield from self._judge_surplus(site, tally.effect, count, expected)
+        for difference in self._judge_surplus(site, tally.effect, count, expected):
+            yield replace(difference, second_target=self._find_second_target(site))
+
+    def _find_second_target(self, site: Site) -> str:
+        """Return the address of a site's last HTTP call if no baseline calls it, as in a loop over two providers."""
+        first, *_others, last = [self._tallies[site].effect, *self._recording.select_site(site)]
+        if last.kind is not EffectKind.HTTP or last.target == first.target:
+            return ""
+        usual_targets = {
+            usual.target for baseline in self._reference.recordings for usual in baseline.select_site(site)
+        }
+        return "" if last.target in usual_targets else last.target
 
     def _excuse_if_entries_replaced(self, site: Site) -> bool:
         """Return whether a site's repeat is one half of a harmless pair: a removal, and an addition that replaces it.

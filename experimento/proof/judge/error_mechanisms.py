@@ -27,8 +27,10 @@ def explain_repeat(repeat: EffectDifference, analysis: Analysis) -> Mechanism:  
     tick = analysis.evidence.next_tick
     if tick and not tick.follows_repeat:  # the next tick repeated it, so no retry is to blame
         return classify_repeat(repeat.kind)
-    if repeat.kind is EffectKind.HTTP:
-        return Mechanism.MOVED_UPLOAD if repeat.target.startswith("PUT ") else Mechanism.RETRIED_CALL
+    if repeat.kind is EffectKind.HTTP and repeat.target.startswith("PUT "):
+        return Mechanism.MOVED_UPLOAD
+    if repeat.kind is EffectKind.HTTP:  # no key spans two providers
+        return Mechanism.FAILOVER if repeat.second_target else Mechanism.RETRIED_CALL
     if repeat.task != analysis.point.task:  # the mail's task was published twice
         return Mechanism.SECOND_MESSAGE
     if repeat.kind is EffectKind.SQL:

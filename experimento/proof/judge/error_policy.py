@@ -333,7 +333,11 @@ def _explain_doubt(analysis: Analysis) -> str:
             return _(DOUBTS[difference.doubt])
     if has_doubtful_record(analysis):
         record = analysis.handling.records[0]
-        return _("no se sabe si {where} registra el fallo o guarda un valor de respaldo", where=record.where)
+        return _(
+            "no se sabe si {where} registra el fallo o guarda un valor de respaldo",
+            where=record.own_line or record.where,
+        )
     if calls := analysis.handling.calls:
-        return _("no se sabe si {where} completa o deshace el trabajo", where=calls[0].where or calls[0].target)
+        where = calls[0].own_line or calls[0].where or calls[0].target
+        return _("no se sabe si {where} completa o deshace el trabajo", where=where)
     return _("los efectos no muestran si el código resolvió el error")

@@ -4,7 +4,7 @@ from enum import Enum
 
 from celery_accounting.effects.record import EffectKind
 from experimento.causes import effects, errors, overlaps, uncommitted
-from experimento.causes.model import Advice
+from experimento.causes.model import NARROW_FALLBACK, Advice
 
 
 class Mechanism(Enum):
@@ -20,6 +20,7 @@ class Mechanism(Enum):
     SECOND_MESSAGE = "skip_second_message", errors.SKIP_SECOND_MESSAGE  # the task was published twice
     RETRIED_CALL = "keep_key", errors.KEEP_KEY  # without an idempotency key, or with a new one
     MOVED_UPLOAD = "keep_address", errors.KEEP_ADDRESS  # each attempt has another address
+    FAILOVER = "narrow_fallback", NARROW_FALLBACK  # the same line went on to another service
     RETRIED_IN_DOUBT = "narrow_retry", errors.NARROW_RETRY  # the task's last effect lost its answer
     REPEATED_ROW = "unique_key", effects.UNIQUE_KEY
     REPEATED_WRITE = "fixed_name", effects.FIXED_NAME  # to a file or to Redis

@@ -89,6 +89,7 @@ class EffectDifference:
     own_line: str = ""  # the line in the task's own function or in the view, if that is not `where`
     frames: tuple[str, ...] = field(default=(), compare=False)  # the lines that lead from there to `where`
     is_wiped: bool = False  # it is missing because the view overwrote it
+    second_target: str = field(default="", compare=False)  # of a repeated call that went to another address
     is_payment: bool | None = field(default=None, compare=False)  # None if unknown, as in an earlier release's row
 
     @property

@@ -103,9 +103,10 @@ def _read_state(row: CrashRow) -> WorkState | None:
     has_repeat = any(effect.deviation is Deviation.REPEATED for effect in row.effects)
     if has_repeat or row.outcome is CrashOutcome.EFFECT_TWICE:
         return WorkState.REPEATED
+    if row.outcome is CrashOutcome.UNKNOWN:  # a second provider may have done the work that is missing
+        return WorkState.UNKNOWN
     is_gone = row.outcome in (CrashOutcome.LOST, CrashOutcome.FAILED) and not row.is_only_in_records
     has_noted_loss = row.outcome is CrashOutcome.NOTED and row.error is not None and row.lacks_work
     if any((is_gone, has_noted_loss, has_missing(row.effects), row.leftovers)):
         return WorkState.UNFINISHED
-    is_in_doubt = row.is_undecided or row.is_unexamined
-    return WorkState.UNKNOWN if is_in_doubt or row.effects else None
+    return WorkState.UNKNOWN if row.is_undecided or row.effects else None

@@ -18,6 +18,8 @@ from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.steps import CrashStep
+from experimento.proof.observe.damage import find_work_state
+from experimento.proof.wording import describe_difference
 from tests.support.effects_bench import open_bench
 
 pytestmark = pytest.mark.extended
@@ -516,20 +518,36 @@ def test_the_calls_that_share_a_key_count_once(bench):
         ("post()", "log('failed'); post('alerts'); post('second/charges')", "undecided"),
         ("post(key='a')", "post('second/charges', key='b')", "undecided"),
         ("post('sms')", "post('texts', status='pending')", "undecided"),
+        ("post()", "post('transactions', metadata={'primary_error': 'timeout'})", "undecided"),
+        ("post()", "post('transactions', note='primary failed')", "undecided"),
+        ("post()", "post('transactions', metadata={'error': 'timeout'}, first_status='failed')", "undecided"),
+        ("post()", "requests.post(URL + '/sales?why=error', data={'ref': get_id(), 'memo': 'A failed'})", "undecided"),
+        ("post('sms', text='Hi')", "post('texts', text='Hi', client_ref='primary-failed')", "undecided"),
+        ("post('sms', text='It failed')", "post('texts', message='It failed')", "undecided"),
         ("post('send')", "mail()", "undecided"),
         ("post('alerts')", "post('second/alerts')", "undecided"),
         ("mail()", "mail('Your order')", "undecided"),
         ("mail('Payment failed')", "post('send', subject='Payment failed')", "undecided"),
+        ("mail('Could not bill you')", "post('send', subject='Could not bill you')", "undecided"),
         ("mail()", "os.system('true')", "undecided"),
         # A log, a report of the failure, or a call that cannot do that work.
         ("post()", "log('failed')", "recovered"),
         ("post()", "post('logs')", "recovered"),
         ("post()", "post('billing/alerts')", "recovered"),
         ("post()", "post('chat', text='The charge failed')", "recovered"),
+        ("post()", "post('chat', attachments=[{'text': 'Could not charge it'}])", "recovered"),
+        ("post()", "post('hooks', status='failed')", "recovered"),
+        ("post()", "post('hooks', event='charge.failed')", "recovered"),
+        ("post()", "post('hooks', error={'reason': 'timeout'})", "recovered"),
+        ("post()", "post('hooks', error_message='timeout')", "recovered"),
+        ("post()", "requests.post(URL + '/hooks', data={'order': get_id(), 'state': 'error'})", "recovered"),
+        ("post()", "requests.post(URL + '/hooks?status=failed')", "recovered"),
+        ("post()", "requests.post(URL + '/topic', data='The charge failed')", "recovered"),
         ("post()", "mail('Look at this')", "recovered"),
         ("post(key='a')", "post('again', key='a')", "recovered"),
         ("mail()", "mail('Could not send it')", "recovered"),
         ("mail()", "mail('Error')", "recovered"),
+        ("mail('It is pending')", "post('hooks', status='failed')", "recovered"),
     ],
 )
 def test_a_second_call_after_a_lost_answer_may_repeat_the_work(bench, work, handler, outcome):
@@ -550,6 +568,24 @@ def test_a_second_call_after_a_lost_answer_may_repeat_the_work(bench, work, hand
 )
 def test_a_failover_outside_an_except_block_is_never_harmless(bench, code):
     assert judge_trial(*record_error(bench, code, "1 answer_lost")).error.outcome in ("repeated", "undecided")
+
+
+@pytest.mark.parametrize(("fields", "outcome"), [("status='failed'", "recorded"), ("note='A failed'", "undecided")])
+def test_a_fallback_that_mentions_the_failure_does_not_record_it(bench, fields, outcome):
+    evidence, usual = record_error(bench, f"try: post() | except OSError: post('sales', {fields})", "1 refused")
+    assert judge_trial(evidence, usual).error.outcome == outcome
+    assert find_work_state(evidence, usual) == {"recorded": "unfinished", "undecided": "unknown"}[outcome]
+
+
+@pytest.mark.parametrize(
+    ("second", "remedy", "text"),
+    [("labels", "narrow_fallback", "/labels"), ("shipments", "keep_key", "/shipments dos veces")],
+)
+def test_a_loop_over_providers_names_the_second_and_advises_no_key(bench, second, remedy, text):
+    code = f"for name in ('shipments', '{second}'): |   with suppress(OSError): return post(name)"
+    row = judge_trial(*record_error(bench, code, "1 answer_lost"))
+    assert [finding.remedy.value for finding in row.findings] == [remedy]
+    assert describe_difference(row.effects[0]).endswith(text)
 
 
 IMPORT = """upload = pathlib.Path(get_id() + '.upload') | try: |   {start} |   mail() |   {end} |   become('done') | \

@@ -221,3 +221,8 @@ def test_a_task_that_repeats_in_sequence_too_is_not_said_to_find_old_data(tmp_pa
     text = render_in_english(replace(diagnosis, crashes=tuple(rows)))
     assert "another run starts" in text
     assert ("starts and finds" in text) is not repeats_in_sequence
+
+
+def test_a_note_names_the_handler_that_failed():
+    row = fail(0, ErrorOutcome.FAILED, missing=BODY, failure="KeyError", failed_handler="tasks.py:70")
+    assert "The error handler raises `KeyError` at tasks.py:70" in render_in_english(judge_errors([row]))
