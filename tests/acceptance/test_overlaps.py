@@ -184,7 +184,7 @@ def test_a_high_proof_says_that_it_left_out_every_overlap(races):
     races.overlap(Case("unique", "unique_key"), "--severity", "high")
 
     assert not races.report.overlap_rows
-    assert "Overlaps, because none of them can be high here" in " ".join(races.output.split())
+    assert "Overlaps: to try them, leave out `--severity high`" in " ".join(races.output.split())
 
 
 @pytest.mark.recorded

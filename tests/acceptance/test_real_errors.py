@@ -255,7 +255,7 @@ def test_a_task_that_requeues_itself_behind_its_own_lock_is_stuck_and_the_proof_
 def test_an_error_that_strands_a_claim_is_high_even_in_a_quick_task(jobs):
     assert jobs.prove("import_rows", "--errors", "--severity", "high") == Exit.NOT_MET
 
-    assert "any exception while the task holds its claim or lock is enough" in jobs.text
+    assert "any exception at that point of the task is enough" in jobs.text
 
 
 @recorded("queue_once")
