@@ -378,14 +378,13 @@ class _Comparison:
             yield replace(difference, second_target=self._find_second_target(site))
 
     def _find_second_target(self, site: Site) -> str:
-        """Return the address of a site's last HTTP call if no baseline calls it, as in a loop over two providers."""
-        first, *_others, last = [self._tallies[site].effect, *self._recording.select_site(site)]
-        if last.kind is not EffectKind.HTTP or last.target == first.target:
+        """Return the unusual address that a site called after a usual one, as in a loop over two providers, or ""."""
+        calls = [effect for effect in self._recording.select_site(site) if effect.kind is EffectKind.HTTP]
+        usual_targets = {call.target for baseline in self._reference.recordings for call in baseline.select_site(site)}
+        has_begun_as_usual = bool(calls) and calls[0].target in usual_targets
+        if not has_begun_as_usual:  # as when each customer has its own host
             return ""
-        usual_targets = {
-            usual.target for baseline in self._reference.recordings for usual in baseline.select_site(site)
-        }
-        return "" if last.target in usual_targets else last.target
+        return next((call.target for call in calls if call.target not in usual_targets), "")
 
     def _excuse_if_entries_replaced(self, site: Site) -> bool:
         """Return whether a site's repeat is one half of a harmless pair: a removal, and an addition that replaces it.
