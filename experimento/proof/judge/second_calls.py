@@ -28,7 +28,7 @@ def list_second_calls(analysis: Analysis) -> list[EffectDifference]:
             doubt=Doubt.SECOND_CALL,
             own_line=call.own_line,
         )
-        for call in analysis.handling.calls
+        for call in (*analysis.handling.calls, *_list_keyed_calls_elsewhere(applied_calls, analysis))
         if any(_may_repeat(call, first, analysis) for first in applied_calls)
     )
     return list(dict.fromkeys(doubts))
@@ -50,6 +50,16 @@ def may_replace_failed_call(call: Effect, analysis: Analysis) -> bool:
     return not (is_sent_to_log(call, failed) or _list_failure_signs(call))
 
 
+def _list_keyed_calls_elsewhere(applied_calls: list[Effect], analysis: Analysis) -> list[Effect]:
+    """Return the failed line's calls that took its idempotency key to an unusual address. No count shows those.
+
+    A loop tries `/first/charges` and `/second/charges` on one gateway. Neither provider need know the other's keys.
+    """
+    usual_targets = {effect.target for effect in analysis.usual_effects}
+    usual_keys = {call.item for call in applied_calls if has_idempotency_key(call) and call.target in usual_targets}
+    return [call for call in applied_calls if call.item in usual_keys and call.target not in usual_targets]
+
+
 def _may_repeat(call: Effect, first: Effect, analysis: Analysis) -> bool:  # noqa: PLR0911 - one per rule
     """Return whether a handler's call may do the same work as the `first` one, which took effect."""
     is_usual_target = any(usual.target == call.target for usual in analysis.usual_effects)
@@ -64,7 +74,7 @@ def _may_repeat(call: Effect, first: Effect, analysis: Analysis) -> bool:  # noq
         return not (is_usual_target or analysis.evidence.failure)
     if analysis.is_payment(first) and call.kind is EffectKind.MAIL:
         return False
-    if has_idempotency_key(call) and call.item == first.item:  # the same service got the same key
+    if has_idempotency_key(call) and (call.target, call.item) == (first.target, first.item):
         return False
     return not (_is_reversal(call, first) or _reports_failure(call, first, analysis))
 

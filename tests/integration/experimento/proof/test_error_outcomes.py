@@ -517,6 +517,7 @@ def test_the_calls_that_share_a_key_count_once(bench):
         ("post()", "post('second/charges', reason='the first one failed')", "undecided"),
         ("post()", "log('failed'); post('alerts'); post('second/charges')", "undecided"),
         ("post(key='a')", "post('second/charges', key='b')", "undecided"),
+        ("post(key='a')", "post('second/charges', key='a')", "undecided"),
         ("post('sms')", "post('texts', status='pending')", "undecided"),
         ("post()", "post('transactions', metadata={'primary_error': 'timeout'})", "undecided"),
         ("post()", "post('transactions', note='primary failed')", "undecided"),
@@ -544,7 +545,7 @@ def test_the_calls_that_share_a_key_count_once(bench):
         ("post()", "requests.post(URL + '/hooks?status=failed')", "recovered"),
         ("post()", "requests.post(URL + '/topic', data='The charge failed')", "recovered"),
         ("post()", "mail('Look at this')", "recovered"),
-        ("post(key='a')", "post('again', key='a')", "recovered"),
+        ("post(key='a')", "post(key='a')", "recovered"),
         ("mail()", "mail('Could not send it')", "recovered"),
         ("mail()", "mail('Error')", "recovered"),
         ("mail('It is pending')", "post('hooks', status='failed')", "recovered"),
@@ -563,7 +564,9 @@ def test_a_second_call_after_a_lost_answer_may_repeat_the_work(bench, work, hand
     [
         "for name in ('first', 'second'): |   with suppress(OSError): return post(name + '/charges')",
         "for name in ('first', 'second'): |   with suppress(OSError): return post(name + '/charges', key=name)",
+        "for name in ('first', 'second'): |   with suppress(OSError): return post(name + '/charges', key='a')",
         "with suppress(OSError): return post() | post('second/charges')",
+        "with suppress(OSError): return post(key='a') | post('second/charges', key='a')",
     ],
 )
 def test_a_failover_outside_an_except_block_is_never_harmless(bench, code):
