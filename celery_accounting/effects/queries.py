@@ -1,4 +1,4 @@
-"""Remember the databases and Redis servers that have answered a task, for `Effect.follows_query`.
+"""Remember the databases and Redis servers that have answered a task, for `Effect.follows_query` and ANY_READ.
 
 A store is any hashable value that is equal for all the connections to one of them.
 """
@@ -12,6 +12,8 @@ from celery_accounting.effects.origin import find_origin
 from celery_accounting.effects.runs import Run, current_run
 
 _TABLE_USE = re.compile(r"\b(?:from|into|update)\s+(?!\s|pg_|sqlite_|information_schema)", re.IGNORECASE)
+# An `INSERT` that depends on no stored row, unlike `INSERT OR IGNORE` or `INSERT ... SELECT`.
+_BLIND_INSERT = re.compile(r"\s*insert\s+into\b(?!.*\b(?:select|conflict|duplicate)\b)", re.IGNORECASE | re.DOTALL)
 
 
 def has_queried(store: Hashable) -> bool:
@@ -20,11 +22,22 @@ def has_queried(store: Hashable) -> bool:
     return run is not None and store in run.queried_stores
 
 
-def note_query(store: Hashable) -> None:
+def note_query(store: Hashable, *, is_read: bool) -> None:
     """Note that a store has answered, unless Celery or a signal's receiver asked: their errors stop no task."""
     run = current_run.get()
-    if run and store not in run.queried_stores and is_own_call(run):
+    if not run:
+        return
+    is_news = store not in run.queried_stores or (is_read and not run.has_read)
+    if is_news and is_own_call(run):
         run.queried_stores.add(store)
+        run.has_read |= is_read
+
+
+def note_rejected_write() -> None:
+    """Count a failed write as a read: a unique key may have told the task that its work is already done."""
+    run = current_run.get()
+    if run and not run.has_read:
+        run.has_read = is_own_call(run)
 
 
 def is_own_call(run: Run) -> bool:
@@ -38,9 +51,10 @@ def note_statement(store: Hashable, text: object) -> None:
 
     An ORM sends others, such as `BEGIN` or `SELECT version()`, as part of the task's very first write.
     """
-    if not current_run.get() or has_queried(store):
+    run = current_run.get()
+    if not run or (run.has_read and store in run.queried_stores):
         return
     if isinstance(text, bytes):
         text = text.decode(errors="replace")
     if _TABLE_USE.search(str(text)):
-        note_query(store)
+        note_query(store, is_read=not _BLIND_INSERT.match(str(text)))

@@ -60,7 +60,8 @@ ONLY_READS = Cause(
     [PREPARE_WORK],
     evidence={
         "only_reads": N_(
-            "`{task}` leyó datos, y ninguna tarea de la petición cambió nada. Sin trabajo, todo fallo parece inocuo. "
+            "`{task}` leyó datos, y ninguna tarea de la petición cambió nada, salvo quizá un rastro como un latido, "
+            "una caché o una fila de auditoría. Sin trabajo, todo fallo parece inocuo. "
             "Un backend de resultados muestra que la tarea se ejecutó, no que hizo su trabajo."
         ),
     },

@@ -7,11 +7,16 @@ from experimento.diagnosis.harms import list_harms
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import crashed_app
-from tests.support.shops.used_up import Draw, Uploads, draw_application
+from tests.support.shops.used_up import GUARDS, TRACES, Draw, Uploads, draw_application, draw_traced_application
 
 HIGH = ("--severity", "high")
 recorded = pytest.mark.recorded
 WITH_BACKEND = Draw("exists", has_backend=True, has_lock=False, is_periodic=False)
+DRAWS = {
+    **{str(seed): draw_application(seed) for seed in range(12)},
+    **{f"traced_{seed}": draw_traced_application(seed) for seed in range(len(TRACES))},
+    **{guard: WITH_BACKEND._replace(store=guard) for guard in GUARDS},
+}
 
 
 @pytest.fixture
@@ -29,9 +34,9 @@ def replay(app):
     return run_command(app, "diagnose", "--replay", proof).returncode
 
 
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=recorded(f"used_up_{seed}")) for seed in range(12)])
-def test_a_proof_that_imported_nothing_is_undecided_and_names_prepare(app, seed):
-    uploads = Uploads(app, draw_application(seed))
+@pytest.mark.parametrize("name", [pytest.param(name, marks=recorded(f"used_up_{name}")) for name in DRAWS])
+def test_a_proof_that_imported_nothing_is_undecided_and_names_prepare(app, name):
+    uploads = Uploads(app, DRAWS[name])
 
     code, text, report = uploads.prove(*HIGH)
 
@@ -68,7 +73,8 @@ def test_with_fresh_uploads_the_same_code_imports_twice(app):
     assert Diagnosis.ONLY_READS not in {harm.cause for harm in list_harms(report)}
 
 
-def test_a_task_that_reads_nothing_and_returns_a_value_passes(app):
-    code, text, _report = Uploads(app, WITH_BACKEND).prove(*HIGH, task="add_up")
+@pytest.mark.parametrize("task", ["add_up", "beat", "log_request"])
+def test_a_task_that_reads_nothing_passes(app, task):
+    code, text, _report = Uploads(app, WITH_BACKEND).prove(*HIGH, task=task)
 
     assert code == Exit.MET, text

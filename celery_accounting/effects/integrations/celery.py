@@ -118,7 +118,7 @@ def _end_run(task: Any) -> None:
     clock.note_run_end(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
-    reads = [ANY_READ] if run.has_read_file or run.queried_stores else []
+    reads = [ANY_READ] if run.has_read else []
     RECORDER.note_boundary(run, [*(written_files or ()), *reads], has_ended=True)
 
 

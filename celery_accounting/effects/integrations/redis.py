@@ -79,7 +79,7 @@ async def _read_reply_async(read: Callable[..., Any], client: Any, /, *args: Any
 
 def _note_reply(client: Any, _connection: Any = None, command: Any = "") -> None:
     if current_run.get() and command != "SCRIPT LOAD":  # that is part of a script's first call
-        note_query(_identify_store(client))
+        note_query(_identify_store(client), is_read=not is_blind_write([command]))
 
 
 def _identify_store(client: Any) -> Hashable:

@@ -41,14 +41,14 @@ def _look_up(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any
 def note_read(file: object) -> None:
     """Note that the running task has read a path, unless that is code, the system's or the agent's own."""
     run = current_run.get()
-    if not run or run.has_read_file or not isinstance(file, (str, bytes, os.PathLike)):
+    if not run or run.has_read or not isinstance(file, (str, bytes, os.PathLike)):
         return
     path = os.path.abspath(os.fsdecode(file))
     is_agents_own = (path + os.sep).startswith(f"{RECORDER.folder}{os.sep}")
     if is_agents_own or path.endswith(_SOURCE_SUFFIXES) or path.startswith(_SYSTEM_FOLDERS):
         return
-    run.has_read_file = True  # at once, because reading the stack may list a folder
-    run.has_read_file = is_own_call(run)
+    run.has_read = True  # at once, because reading the stack may list a folder
+    run.has_read = is_own_call(run)
 
 
 AUDITED: dict[str, Callable[..., Any]] = {"os.listdir": note_read, "os.scandir": note_read}

@@ -6,6 +6,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Si
 from typing import Any
 
 from celery_accounting.effects.patching import call_watched
+from celery_accounting.effects.queries import note_rejected_write
 from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -55,6 +56,15 @@ class Write:
 
     def run(self, send: Callable[[], Any], make_reader: Callable[[], Reader], count_rows: Callable[[], int]) -> Any:
         """Call `send`. During a proof, read the statement's rows before and after it."""
+        try:
+            return self._run_observed(send, make_reader, count_rows)
+        except Exception:
+            guard(note_rejected_write)
+            raise
+
+    def _run_observed(
+        self, send: Callable[[], Any], make_reader: Callable[[], Reader], count_rows: Callable[[], int]
+    ) -> Any:
         if not _are_rows_wanted(self._caller) or not self.statement.tokens:
             return send()
         if effect := guard(describe_write, self.statement, parameter_sets=(), caller=self._caller):

@@ -22,6 +22,7 @@ from experimento.proof.compare.copies import find_equal_calls, keep_one_publicat
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.variation import list_variants
+from experimento.proof.compare.work import has_lasting_work
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect, name_host
@@ -64,10 +65,15 @@ class Baseline:
 
     @property
     def reading_tasks(self) -> set[str]:
-        """The names of the request's tasks that read a file, a table, a key or a URL."""
+        """The names of the request's tasks that read a file, a table, a key or a URL.
+
+        A write that changed nothing is a read too: `SET NX` may find its key because the work is already done.
+        """
         observation = self.observation
         callers = {read.task for read in observation.reads if not read.effects[0].is_in_receiver}
-        readers = callers | observation.reading_tasks
+        ends = [operation for operation in observation.operations if operation.has_ended]
+        vain_writers = {end.task for end in ends if not end.effects}
+        readers = callers | vain_writers | observation.reading_tasks
         return {name for task, name in observation.own_tasks.items() if task in readers}
 
     @property
@@ -409,14 +415,16 @@ class UsualRequest:
         return not self._list_work(with_locks=not self.needs_work)
 
     def list_reading_tasks(self) -> list[str]:
-        """Return the names of the tasks that read something in every baseline, if no task changes anything.
+        """Return the names of the tasks that read something in every baseline, if no task does any work.
 
-        `import_rows` looks for its upload, and returns an error text because an earlier request has deleted it.
-        The effects of a sound report are the same: none.
+        `import_rows` adds an audit row, looks for its upload, and returns because an earlier request has deleted it.
+        A sound report has the same effects.
         """
         if not self.recorded_tasks.issuperset(self.runs):
             return []
-        if not all(call.is_read for call in self._list_work(with_locks=False)):
+        effects = self._list_work(with_locks=False)
+        without_bookkeeping = [effect for effect in effects if not self.is_bookkeeping(effect.kind, effect.target)]
+        if has_lasting_work(without_bookkeeping, self.declared):
             return []
         return sorted(set.intersection(*(baseline.reading_tasks for baseline in self.baselines)))
 

@@ -27,6 +27,10 @@ class Guess(Enum):
     # Bookkeeping.
     PROGRESS = r"(?<![ie]n[-_:.]) (?<![ie]n) progres"  # `in_progress` and `inprogress` name a lock
     LOG_TABLE = r"(?:^|[_.]) (?:logs?|log_?entr(?:y|ies)|bitacora)$"
+    RUN_RECORD = r"""
+        audit | bitacora | histor(?:y|ial) | heart_?beat | latido | last_?(?:run|tick)
+        | (?<![a-z]) (?:logs?|logentry|metrics?) (?![a-z])  # not `catalog` or `login`
+    """
     LOCK_FILE = r"\.lo?ck$"
     SERIAL_NUMBER = r"^_?(?:last|next|ultim[oa]|siguiente)_(?:\w+_)?(?:id|number|numero)$ | serial | se[qc]uenc"
     DISPOSABLE_KEY = r"""

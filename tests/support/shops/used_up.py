@@ -25,6 +25,22 @@ STORES = {
     ),
     "key": ("store.get(name)", "store.delete(name)", "store.set(name, 1)"),
 }
+# Guards that fail if an earlier request has taken the upload.
+GUARDS = {
+    "unique": ("can_insert(name)", "pass", "pass"),
+    "set_nx": ("store.set(name, 1, nx=True)", "pass", "pass"),
+}
+# What the task does in every run, whether or not it finds its upload.
+TRACES = {
+    "audit_row": "execute('INSERT INTO audit_events SELECT ? EXCEPT SELECT * FROM audit_events', request)",
+    "stamp_row": "execute('UPDATE workers SET seen = ?', time.time())",
+    "stamp_key": "store.set('alive', time.time())",
+    "stamp_file": "Path('heartbeat').write_text(str(time.time()))",
+    "progress": "store.set('progress:' + request, 100)",
+    "row_lock": "lock_and_unlock()",
+    "scratch_file": "Path('scratch').write_text('a'); os.remove('scratch')",
+    "ignored": "execute('INSERT INTO visits VALUES (?)', request)",
+}
 SOURCE = """
 import glob, logging, os, sqlite3, sys, time
 from contextlib import closing, nullcontext
@@ -53,13 +69,38 @@ def can_open(name):
     return True
 
 
+def lock_and_unlock():
+    with closing(sqlite3.connect("app.db", timeout=30)) as database, database:
+        database.execute("UPDATE workers SET busy = 1")
+        database.execute("UPDATE workers SET busy = 0")
+
+
+def can_insert(name):
+    try:
+        execute("INSERT INTO taken VALUES (?)", name)
+    except sqlite3.IntegrityError:
+        return False
+    return True
+
+
 @app.task
 def import_rows(request, name):
     with {lock}:
+        {trace}
         if not {find}:
             return "no such upload"
         execute("INSERT INTO imported VALUES (?)", name)
         {remove}
+
+
+@app.task
+def beat(request, name):
+    store.set("heartbeat", time.time())
+
+
+@app.task
+def log_request(request, name):
+    execute("INSERT INTO audit_events VALUES (?)", request)
 
 
 @app.task
@@ -72,6 +113,9 @@ def add_up(request, name):
 if __name__ == "__main__":
     execute("CREATE TABLE IF NOT EXISTS uploads (name)")
     execute("CREATE TABLE IF NOT EXISTS imported (name)")
+    for table in ("taken (name PRIMARY KEY)", "audit_events (request)", "visits (request)", "workers (seen, busy)"):
+        execute("CREATE TABLE IF NOT EXISTS " + table)
+    execute("INSERT INTO workers SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM workers)")
     name = "upload-" + sys.argv[1]
     {add}
     print(name)
@@ -81,6 +125,7 @@ name = "uploads"
 [app]
 broker = "{broker}"
 journals = "journal"
+{ignored}
 [put]
 task = "uploads.{task}"
 {put}
@@ -98,6 +143,7 @@ class Draw(NamedTuple):
     has_backend: bool
     has_lock: bool
     is_periodic: bool
+    trace: str = ""
 
 
 def draw_application(seed):
@@ -106,6 +152,15 @@ def draw_application(seed):
     has_backend = seed % 2 == 0
     is_periodic = has_backend and chooser.random() < 0.4  # without a witness, an idle tick ends the proof at once
     return Draw(list(STORES)[seed // 2 % len(STORES)], has_backend, chooser.random() < 0.4, is_periodic)
+
+
+def draw_traced_application(seed):
+    """Any eight seeds in a row have each trace."""
+    chooser = random.Random(seed)
+    trace = list(TRACES)[seed % len(TRACES)]
+    store = chooser.choice([*STORES, *GUARDS])
+    has_backend = chooser.random() < 0.5
+    return Draw(store, has_backend, chooser.random() < 0.3, has_backend and chooser.random() < 0.5, trace)
 
 
 class Uploads:
@@ -123,10 +178,11 @@ class Uploads:
             self._deploy()
 
     def _deploy(self):
-        find, remove, add = STORES[self.draw.store]
+        find, remove, add = (STORES | GUARDS)[self.draw.store]
         source = SOURCE.format(
             backend="os.environ['BROKER']" if self.draw.has_backend else None,
             lock="store.lock('lock-' + request, timeout=2)" if self.draw.has_lock else "nullcontext()",
+            trace=TRACES.get(self.draw.trace, "pass"),
             find=find,
             remove=remove,
             add=add,
@@ -148,7 +204,9 @@ class Uploads:
             put += f"prepare = {json.dumps(sys.executable + ' uploads.py {id}')}\n"
         if self.draw.is_periodic:
             put += 'every = "1m"\n'
-        text = EXPERIMENT.format(broker=self.app.broker, task=task, put=put, start=json.dumps(self._start))
+        ignored = 'ignore_effects = ["sql visits"]' if self.draw.trace == "ignored" else ""
+        start = json.dumps(self._start)
+        text = EXPERIMENT.format(broker=self.app.broker, task=task, put=put, start=start, ignored=ignored)
         if self.draw.has_backend:
             text += f'[[witness]]\nresult_backend = "{self.app.broker}"\n'
         (self.app.folder / "experiment.toml").write_text(text)
