@@ -12,8 +12,8 @@ from celery_accounting.effects.origin import find_origin
 from celery_accounting.effects.runs import Run, current_run
 
 _TABLE_USE = re.compile(r"\b(?:from|into|update)\s+(?!\s|pg_|sqlite_|information_schema)", re.IGNORECASE)
-# An `INSERT` that depends on no stored row, unlike `INSERT OR IGNORE` or `INSERT ... SELECT`.
-_BLIND_INSERT = re.compile(r"\s*insert\s+into\b(?!.*\b(?:select|conflict|duplicate)\b)", re.IGNORECASE | re.DOTALL)
+# An `INSERT` without a query. It counts as a read only if it adds nothing; see `note_vain_write`.
+_BLIND_INSERT = re.compile(r"\s*insert\b(?!.*\bselect\b)", re.IGNORECASE | re.DOTALL)
 
 
 def has_queried(store: Hashable) -> bool:
@@ -33,8 +33,8 @@ def note_query(store: Hashable, *, is_read: bool) -> None:
         run.has_read |= is_read
 
 
-def note_rejected_write() -> None:
-    """Count a failed write as a read: a unique key may have told the task that its work is already done."""
+def note_vain_write() -> None:
+    """Count a write that fails or changes no row as a read: a unique key may show that the work is already done."""
     run = current_run.get()
     if run and not run.has_read:
         run.has_read = is_own_call(run)

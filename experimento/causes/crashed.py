@@ -64,5 +64,8 @@ ONLY_READS = Cause(
             "una caché o una fila de auditoría. Sin trabajo, todo fallo parece inocuo. "
             "Un backend de resultados muestra que la tarea se ejecutó, no que hizo su trabajo."
         ),
+        "run_record": N_(
+            'Por su nombre, `{effect}` parece un rastro. Si es trabajo, ponga en `[app]`: treat_as."{effect}" = "work"'
+        ),
     },
 )

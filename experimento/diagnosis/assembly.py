@@ -53,7 +53,8 @@ def _add_reading_doubts(report: DiagnosisReport, usual: UsualRequest) -> Diagnos
     """Give the request without a fault an undecided harm for each task that may have found its work gone."""
     doubts = []
     for task in _list_doubted_readers(usual):
-        case = ONLY_READS.blame(Fact.of("only_reads", task=task))
+        guesses = [Fact.of("run_record", effect=effect) for effect in usual.list_run_records()]
+        case = ONLY_READS.blame(Fact.of("only_reads", task=task), *guesses)
         doubts.append(Harm.blame(HarmKind.UNDECIDED, replace(BASELINE, task=task), case).to_document(()))
     rows = list(report.crashes)
     for position, row in enumerate(rows):

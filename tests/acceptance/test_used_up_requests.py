@@ -43,6 +43,7 @@ def test_a_proof_that_imported_nothing_is_undecided_and_names_prepare(app, name)
     assert uploads.list_imports() == ["upload-first"]
     assert code == Exit.INCONCLUSIVE, text
     assert "[put] prepare" in text
+    assert ('treat_as."sql audit_events" = "work"' in text) == (DRAWS[name].trace == "audit_row")
     assert [(harm.cause, harm.task) for harm in list_harms(report)] == [(Diagnosis.ONLY_READS, "uploads.import_rows")]
 
 

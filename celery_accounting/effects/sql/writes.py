@@ -6,7 +6,7 @@ from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Si
 from typing import Any
 
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.queries import note_rejected_write
+from celery_accounting.effects.queries import note_vain_write
 from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -59,7 +59,7 @@ class Write:
         try:
             return self._run_observed(send, make_reader, count_rows)
         except Exception:
-            guard(note_rejected_write)
+            guard(note_vain_write)
             raise
 
     def _run_observed(
@@ -89,6 +89,7 @@ class Write:
             return []
         is_only_a_read = not self._may_write and not self._unread
         if is_only_a_read or (rows == 0 and not self._changes):
+            note_vain_write()
             return []
         effect = describe_write(statement, self._parameter_sets, self._caller)._replace(rows=max(rows, 1))
         if self._given_row:

@@ -22,7 +22,7 @@ from experimento.proof.compare.copies import find_equal_calls, keep_one_publicat
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.variation import list_variants
-from experimento.proof.compare.work import has_lasting_work
+from experimento.proof.compare.work import has_lasting_work, is_named_as_record
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect, name_host
@@ -427,6 +427,12 @@ class UsualRequest:
         if has_lasting_work(without_bookkeeping, self.declared):
             return []
         return sorted(set.intersection(*(baseline.reading_tasks for baseline in self.baselines)))
+
+    def list_run_records(self) -> list[str]:
+        """Return the names of its tasks' effects that only a name keeps from counting as work, such as `sql audit`."""
+        writes = [effect for effect in self._list_work(with_locks=False) if effect.action is not Action.CACHE]
+        records = [effect for effect in writes if is_named_as_record(effect, self.declared)]
+        return sorted({name_effect(record.kind, record.target) for record in records})
 
     def _list_work(self, *, with_locks: bool) -> list[Effect]:
         """Return the effects and the HTTP reads of its tasks, apart from publishing each other."""

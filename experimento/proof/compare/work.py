@@ -15,12 +15,12 @@ def has_lasting_work(effects: Sequence[Effect], declared: Declarations) -> bool:
     claims = Claims(effects)
     for effect in effects:
         is_compared = not effect.is_read and effect.action is not Action.CACHE  # an ignored effect counts as a cache
-        if is_compared and not _is_named_as_record(effect, declared) and _changes_data(effect, claims):
+        if is_compared and not is_named_as_record(effect, declared) and _changes_data(effect, claims):
             return True
     return False
 
 
-def _is_named_as_record(effect: Effect, declared: Declarations) -> bool:
+def is_named_as_record(effect: Effect, declared: Declarations) -> bool:
     """Return whether an effect goes to a place such as `audit_events` or `/heartbeat`, unless the file overrules it."""
     has_telling_name = effect.kind not in (EffectKind.MAIL, EffectKind.PUBLISH) and Guess.RUN_RECORD.fits(effect.target)
     return has_telling_name and not declared.find_treatment(effect.kind, effect.target)

@@ -28,7 +28,8 @@ class Guess(Enum):
     PROGRESS = r"(?<![ie]n[-_:.]) (?<![ie]n) progres"  # `in_progress` and `inprogress` name a lock
     LOG_TABLE = r"(?:^|[_.]) (?:logs?|log_?entr(?:y|ies)|bitacora)$"
     RUN_RECORD = r"""
-        audit | bitacora | histor(?:y|ial) | heart_?beat | latido | last_?(?:run|tick)
+        audit | bitacora | heart_?beat | latido | alive | liveness | healthy | last_?(?:run|tick)
+        | (?:task|job|cron) _? (?:runs?|history)            # not `price_history`
         | (?<![a-z]) (?:logs?|logentry|metrics?) (?![a-z])  # not `catalog` or `login`
     """
     LOCK_FILE = r"\.lo?ck$"

@@ -28,6 +28,7 @@ STORES = {
 # Guards that fail if an earlier request has taken the upload.
 GUARDS = {
     "unique": ("can_insert(name)", "pass", "pass"),
+    "ignore": ("execute('INSERT OR IGNORE INTO taken VALUES (?) RETURNING 1', name)", "pass", "pass"),
     "set_nx": ("store.set(name, 1, nx=True)", "pass", "pass"),
 }
 # What the task does in every run, whether or not it finds its upload.
@@ -100,7 +101,7 @@ def beat(request, name):
 
 @app.task
 def log_request(request, name):
-    execute("INSERT INTO audit_events VALUES (?)", request)
+    execute("INSERT OR IGNORE INTO audit_events VALUES (?)", request)
 
 
 @app.task

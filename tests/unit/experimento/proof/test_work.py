@@ -24,6 +24,7 @@ TRACES = {
     "released claim": [CHANGE, update("jobs", "state", 1, 0)],
     "time in a key": [call("redis", "SET alive", Action.SET)],
     "cache": [call("redis", "SET prices", Action.CACHE, values={"": ["5"]})],
+    "liveness file": [call("file", "alive", Action.SET)],
     "audit row": [AUDIT_ROW],
     "heartbeat call": [call("http", "POST monitor.test/heartbeat")],
 }
@@ -32,6 +33,7 @@ WORK = {
     "new state": update("orders", "paid", 0, 1),
     "unread rows": CHANGE._replace(changes=[], unread={"jobs": Obstacle.SIZE}),
     "new row": insert("catalog", "b"),
+    "past price": insert("price_history", "c"),
     "value in a key": call("redis", "SET total", Action.SET, values={"": ["5"]}),
     "new member": call("redis", "SADD paid", Action.SET),
     "mail": call("mail", "log.test:25"),
