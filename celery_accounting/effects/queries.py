@@ -1,4 +1,4 @@
-"""Remember the databases and Redis servers that have answered a task, for `Effect.follows_query` and ANY_READ.
+"""Remember the databases and Redis servers that have answered a task, for `Effect.follows_query`.
 
 A store is any hashable value that is equal for all the connections to one of them.
 """
@@ -12,8 +12,6 @@ from celery_accounting.effects.origin import find_origin
 from celery_accounting.effects.runs import Run, current_run
 
 _TABLE_USE = re.compile(r"\b(?:from|into|update)\s+(?!\s|pg_|sqlite_|information_schema)", re.IGNORECASE)
-# An `INSERT` without a query. It counts as a read only if it adds nothing; see `note_vain_write`.
-_BLIND_INSERT = re.compile(r"\s*insert\b(?!.*\bselect\b)", re.IGNORECASE | re.DOTALL)
 
 
 def has_queried(store: Hashable) -> bool:
@@ -22,22 +20,11 @@ def has_queried(store: Hashable) -> bool:
     return run is not None and store in run.queried_stores
 
 
-def note_query(store: Hashable, *, is_read: bool) -> None:
+def note_query(store: Hashable) -> None:
     """Note that a store has answered, unless Celery or a signal's receiver asked: their errors stop no task."""
     run = current_run.get()
-    if not run:
-        return
-    is_news = store not in run.queried_stores or (is_read and not run.has_read)
-    if is_news and is_own_call(run):
+    if run and store not in run.queried_stores and is_own_call(run):
         run.queried_stores.add(store)
-        run.has_read |= is_read
-
-
-def note_vain_write() -> None:
-    """Count a write that fails or changes no row as a read: a unique key may show that the work is already done."""
-    run = current_run.get()
-    if run and not run.has_read:
-        run.has_read = is_own_call(run)
 
 
 def is_own_call(run: Run) -> bool:
@@ -52,9 +39,9 @@ def note_statement(store: Hashable, text: object) -> None:
     An ORM sends others, such as `BEGIN` or `SELECT version()`, as part of the task's very first write.
     """
     run = current_run.get()
-    if not run or (run.has_read and store in run.queried_stores):
+    if not run or store in run.queried_stores:
         return
     if isinstance(text, bytes):
         text = text.decode(errors="replace")
     if _TABLE_USE.search(str(text)):
-        note_query(store, is_read=not _BLIND_INSERT.match(str(text)))
+        note_query(store)

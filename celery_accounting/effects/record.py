@@ -10,7 +10,7 @@ A line is a JSON array: the format's version, and then the fields of `Operation`
 - Version 2 has the first 15 fields of an effect, and the first 7 of a row change.
 - Version 3 has all the fields, but omits an empty `payment_word`. It also encloses each run in two records with the
   number RUN_BOUNDARY. The second repeats the run's first 32 writes to files, with the digests of their words. It adds
-  ANY_READ if the task read a file, a table or a key.
+  ANY_READ if the task read any data.
 """
 
 from __future__ import annotations
@@ -215,7 +215,8 @@ class Effect(NamedTuple):
         return ClockEvent(ClockEventKind.SET, self.key, name, set_at, self.expiry, tasks=[task])
 
 
-# The end of a run lists this if the task has read a file, a table or a key. Such reads have no record of their own.
+# The end of a run lists this if the task has read any data, since most reads have no record of their own. `content`
+# then has the sites of the writes that came before the task's first lookup; see the module `lookups`.
 ANY_READ = Effect(EffectKind.FILE, "", (), is_read=True)
 
 

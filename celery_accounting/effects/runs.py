@@ -31,7 +31,7 @@ class Run:
         self.code = code  # the code object of the task's own function
         self.id = os.urandom(6).hex() if task else ""
         self.read_paths: set[str] = set()  # the files that it has opened for reading
-        self.has_read = False  # its own code has consulted some data; see the modules `file_reads` and `queries`
+        self.lookups: Any = None  # its `Lookups`, during a proof
         self.written_files: list[WrittenFile] = []
         self.queried_stores: set[object] = set()  # see the module `queries`
         self.recorded_queries: set[tuple[str, str]] = set()  # the site and the target of each

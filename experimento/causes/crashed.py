@@ -65,7 +65,8 @@ ONLY_READS = Cause(
             "Un backend de resultados muestra que la tarea se ejecutó, no que hizo su trabajo."
         ),
         "run_record": N_(
-            'Por su nombre, `{effect}` parece un rastro. Si es trabajo, ponga en `[app]`: treat_as."{effect}" = "work"'
+            "`{effect}` parece un rastro, por su nombre o porque precede a las lecturas de su tarea. "
+            'Si es trabajo, ponga en `[app]`: treat_as."{effect}" = "work"'
         ),
     },
 )

@@ -1,5 +1,7 @@
 """Proofs of requests that work only once, checked against the rows that the application imported."""
 
+import re
+
 import pytest
 
 from experimento.causes.catalogue import Diagnosis
@@ -7,7 +9,15 @@ from experimento.diagnosis.harms import list_harms
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import crashed_app
-from tests.support.shops.used_up import GUARDS, TRACES, Draw, Uploads, draw_application, draw_traced_application
+from tests.support.shops.used_up import (
+    GUARDS,
+    TRACES,
+    UNNAMED_TRACES,
+    Draw,
+    Uploads,
+    draw_application,
+    draw_traced_application,
+)
 
 HIGH = ("--severity", "high")
 recorded = pytest.mark.recorded
@@ -15,7 +25,14 @@ WITH_BACKEND = Draw("exists", has_backend=True, has_lock=False, is_periodic=Fals
 DRAWS = {
     **{str(seed): draw_application(seed) for seed in range(12)},
     **{f"traced_{seed}": draw_traced_application(seed) for seed in range(len(TRACES))},
+    **{f"unnamed_{seed}": draw_traced_application(seed, UNNAMED_TRACES) for seed in range(8, 12)},
     **{guard: WITH_BACKEND._replace(store=guard) for guard in GUARDS},
+}
+GUESSES = {
+    "audit_row": ["sql audit_events"],
+    "stamp_file": ["file heartbeat"],
+    "progress": ["redis SET progress:*"],
+    **{effect: [effect] for effect in UNNAMED_TRACES},
 }
 
 
@@ -43,7 +60,8 @@ def test_a_proof_that_imported_nothing_is_undecided_and_names_prepare(app, name)
     assert uploads.list_imports() == ["upload-first"]
     assert code == Exit.INCONCLUSIVE, text
     assert "[put] prepare" in text
-    assert ('treat_as."sql audit_events" = "work"' in text) == (DRAWS[name].trace == "audit_row")
+    guesses = re.findall(r'treat_as\."(.+?)" = "work"', text)
+    assert guesses == GUESSES.get(DRAWS[name].trace, [])
     assert [(harm.cause, harm.task) for harm in list_harms(report)] == [(Diagnosis.ONLY_READS, "uploads.import_rows")]
 
 
@@ -74,8 +92,8 @@ def test_with_fresh_uploads_the_same_code_imports_twice(app):
     assert Diagnosis.ONLY_READS not in {harm.cause for harm in list_harms(report)}
 
 
-@pytest.mark.parametrize("task", ["add_up", "beat", "log_request"])
-def test_a_task_that_reads_nothing_passes(app, task):
+@pytest.mark.parametrize("task", ["add_up", "beat", "log_request", "import_and_count"])
+def test_a_task_that_reads_nothing_but_its_own_writes_passes(app, task):
     code, text, _report = Uploads(app, WITH_BACKEND).prove(*HIGH, task=task)
 
     assert code == Exit.MET, text

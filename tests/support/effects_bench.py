@@ -181,15 +181,19 @@ class Bench:
 
     def read_ended_task(self, task):
         """Return the operations of a task with one run, whose writes to files have their parts."""
+        run_end = self.wait_for_run_end(task)
+        operations = [operation for operation in self.read() if operation.task == task]
+        add_file_parts(operations, run_end)
+        return operations
 
+    def wait_for_run_end(self, task):
         def list_ends():
             boundaries = [one for one in self._read_records() if one.number == record.RUN_BOUNDARY]
             return [boundary for boundary in boundaries if boundary.task == task and boundary.has_ended]
 
         wait_until(list_ends, 60, step=0.005)
-        operations = [operation for operation in self.read() if operation.task == task]
-        add_file_parts(operations, *list_ends())
-        return operations
+        (run_end,) = list_ends()
+        return run_end
 
     def _read_records(self):
         paths = self.journal.glob(f"*{record.SUFFIX}")

@@ -11,9 +11,10 @@ from typing import Any
 from celery_accounting.effects.faults import clock, cuts, lineage
 from celery_accounting.effects.integrations import sessions
 from celery_accounting.effects.integrations.web import watch_constructor
+from celery_accounting.effects.lookups import Lookups, describe_reads
 from celery_accounting.effects.modules import add_package, get_package
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
-from celery_accounting.effects.record import ANY_READ, Action, Effect, EffectKind
+from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
     RECORDER,
     Intent,
@@ -81,6 +82,8 @@ def _start_run(task: Any, task_id: str) -> None:
     if task.request.is_eager:
         return
     run = Run(str(task_id), task.name, get_package(type(task).__module__), _find_own_code(task))
+    if RECORDER.read_version() >= 3:
+        run.lookups = Lookups()
     RUNS.is_worker = True
     RUNS.running[run] = None
     current_run.set(run)
@@ -118,8 +121,7 @@ def _end_run(task: Any) -> None:
     clock.note_run_end(run)
     RUNS.running.pop(run, None)
     current_run.set(None)
-    reads = [ANY_READ] if run.has_read else []
-    RECORDER.note_boundary(run, [*(written_files or ()), *reads], has_ended=True)
+    RECORDER.note_boundary(run, [*(written_files or ()), *describe_reads(run)], has_ended=True)
 
 
 def _record_pending_effects(run: Run) -> None:

@@ -9,6 +9,7 @@ from typing import Any
 from urllib.parse import parse_qsl, unquote_plus
 
 from celery_accounting.effects.digests import make_unknown
+from celery_accounting.effects.lookups import note_reads
 from celery_accounting.effects.names import is_aws_read, is_idempotency_header
 from celery_accounting.effects.parts import describe_parts, describe_report
 from celery_accounting.effects.record import Action, Effect, EffectKind
@@ -88,6 +89,7 @@ class HttpCall:
         preview = describe_wait(preview._replace(payment_word=self._payment_word), self._timeout)
         if not self._is_read:
             return Intent(preview, conclude)
+        note_reads(EffectKind.HTTP, [self._target])
         version = RECORDER.read_version()
         is_wanted = version >= 3 or (version == 2 and preview.can_hang)
         return Intent(preview._replace(action=Action.CACHE, is_read=version >= 3), conclude) if is_wanted else None

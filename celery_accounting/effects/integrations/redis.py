@@ -15,6 +15,7 @@ from typing import Any
 from celery_accounting.effects.faults import clock, cuts
 from celery_accounting.effects.injection import Injection
 from celery_accounting.effects.integrations.redis_effects import (
+    DATA_READS,
     LOOKUPS,
     READS,
     SCRIPTS,
@@ -24,7 +25,9 @@ from celery_accounting.effects.integrations.redis_effects import (
     is_blind_write,
     list_written_keys,
     name_command,
+    name_key,
 )
+from celery_accounting.effects.lookups import note_change, note_reads
 from celery_accounting.effects.patching import watch_call, wrap
 from celery_accounting.effects.queries import note_query
 from celery_accounting.effects.record import Action, Effect, EffectKind
@@ -79,7 +82,7 @@ async def _read_reply_async(read: Callable[..., Any], client: Any, /, *args: Any
 
 def _note_reply(client: Any, _connection: Any = None, command: Any = "") -> None:
     if current_run.get() and command != "SCRIPT LOAD":  # that is part of a script's first call
-        note_query(_identify_store(client), is_read=not is_blind_write([command]))
+        note_query(_identify_store(client))
 
 
 def _identify_store(client: Any) -> Hashable:
@@ -264,6 +267,7 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
     if run := current_run.get():
         keys = [key for name, command in zip(names, commands) if name in LOOKUPS for key in command[1:]]
         run.key_lookups.update(dict.fromkeys(map(decode_word, keys), run.additions))
+    note_reads(EffectKind.REDIS, (name_key(command) for name, command in zip(names, commands) if name in DATA_READS))
     if READS.issuperset(names):
         return None
     caller = RECORDER.find_caller(_identify_store(client))
@@ -284,11 +288,14 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
         if is_lock_script and result == 0:  # the caller does not hold the lock
             return []
         replies = result if is_pipeline else [result]
-        return [
-            effect
-            for index, effect in zip(write_indexes, effects)
-            if has_changed(names[index], commands[index], replies[index])
-        ]
+        changes = []
+        for index, effect in zip(write_indexes, effects):
+            if has_changed(names[index], commands[index], replies[index]):
+                changes.append(effect)
+                note_change(effect, [name_key(commands[index])])
+            elif effect.action is not Action.REMOVE:  # as when a task clears a cache after its work
+                note_reads(EffectKind.REDIS, [name_key(commands[index])])
+        return changes
 
     return Intent(effects[0], partial(cuts.conclude_attempts, conclude))
 

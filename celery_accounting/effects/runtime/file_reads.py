@@ -7,12 +7,14 @@ None of these is an effect. But a task that has no effect, and has looked for an
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
-from types import ModuleType
+from types import FrameType, ModuleType
 from typing import Any
 
+from celery_accounting.effects.lookups import note_reads
 from celery_accounting.effects.patching import wrap
-from celery_accounting.effects.queries import is_own_call
+from celery_accounting.effects.record import EffectKind
 from celery_accounting.effects.recorder import RECORDER, guard
 from celery_accounting.effects.runs import current_run
 
@@ -41,14 +43,23 @@ def _look_up(function: Callable[..., Any], /, *args: Any, **options: Any) -> Any
 def note_read(file: object) -> None:
     """Note that the running task has read a path, unless that is code, the system's or the agent's own."""
     run = current_run.get()
-    if not run or run.has_read or not isinstance(file, (str, bytes, os.PathLike)):
+    if not run or not run.lookups or not isinstance(file, (str, bytes, os.PathLike)):
         return
     path = os.path.abspath(os.fsdecode(file))
-    is_agents_own = (path + os.sep).startswith(f"{RECORDER.folder}{os.sep}")
-    if is_agents_own or path.endswith(_SOURCE_SUFFIXES) or path.startswith(_SYSTEM_FOLDERS):
+    is_in_journal = (path + os.sep).startswith(f"{RECORDER.folder}{os.sep}")
+    if is_in_journal or path.endswith(_SOURCE_SUFFIXES) or path.startswith(_SYSTEM_FOLDERS) or _is_agents_own_read():
         return
-    run.has_read = True  # at once, because reading the stack may list a folder
-    run.has_read = is_own_call(run)
+    note_reads(EffectKind.FILE, [path])
+
+
+def _is_agents_own_read() -> bool:
+    """Return whether the agent is reading, as when it checks if a written file is new. Its `guard` is then nested."""
+    guard_count = 0
+    frame: FrameType | None = sys._getframe(1)
+    while frame:
+        guard_count += frame.f_code is guard.__code__
+        frame = frame.f_back
+    return guard_count > 1
 
 
 AUDITED: dict[str, Callable[..., Any]] = {"os.listdir": note_read, "os.scandir": note_read}

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from celery_accounting.effects import loaded_files
 from celery_accounting.effects.injection import Injection
+from celery_accounting.effects.lookups import note_change, note_reads
 from celery_accounting.effects.origin import find_calling_frame
 from celery_accounting.effects.record import SUFFIX, Action, Effect, EffectKind
 from celery_accounting.effects.recorder import RECORDER, Caller, Intent, locate_call
@@ -267,9 +268,11 @@ def _make_intent(
 
     def conclude(_result: Any, error: BaseException | None) -> list[Effect]:
         if error or not will_succeed():
+            note_reads(EffectKind.FILE, [path for path, _effect in changes])
             return []
         if run := _find_only_run():
             for path, effect in changes:
+                note_change(effect, [path])
                 remember_write(run, effect, path, is_append=is_append)
         return effects
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
 from functools import lru_cache
 from typing import NamedTuple
@@ -19,6 +20,9 @@ from celery_accounting.effects.sql.tokens import (
     tokenize,
 )
 
+_READ_TABLE = re.compile(
+    r"""(?i)\b(?:from|join)\s+(?!["`]?(?:pg_|sqlite_|information_schema))(?:["`]?\w+["`]?\.)*["`\[]?(?P<table>\w+)"""
+)
 _MAX_CACHED = 4_096  # only statements with fewer characters are cached
 _MAX_CREATE_PREFIX = 7  # words of a `CREATE` within which `IF NOT EXISTS` ends
 
@@ -288,6 +292,12 @@ def is_repeatable(tokens: Tokens) -> bool:
             return False
     # Django adds functions to SQLite, such as `django_date_extract`.
     return all(_is_built_in(name) or name.startswith("django_") for name in list_calls(tokens))
+
+
+def find_read_tables(sql: str) -> Iterator[str]:
+    """Yield, in lower case, the name after each `FROM` or `JOIN`, unless that is one of the database's catalogues."""
+    for match in _READ_TABLE.finditer(sql):
+        yield match["table"].lower()
 
 
 @lru_cache(maxsize=256)

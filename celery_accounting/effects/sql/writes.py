@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence, Sized
 from typing import Any
 
+from celery_accounting.effects.lookups import note_change, note_reads
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.queries import note_vain_write
 from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
     RECORDER,
@@ -59,7 +59,7 @@ class Write:
         try:
             return self._run_observed(send, make_reader, count_rows)
         except Exception:
-            guard(note_vain_write)
+            guard(note_reads, EffectKind.SQL, [self.statement.name.lower()])
             raise
 
     def _run_observed(
@@ -88,10 +88,16 @@ class Write:
             _record_unseen_function(statement)
             return []
         is_only_a_read = not self._may_write and not self._unread
+        table = statement.name.lower()
         if is_only_a_read or (rows == 0 and not self._changes):
-            note_vain_write()
+            note_reads(EffectKind.SQL, [table])
             return []
         effect = describe_write(statement, self._parameter_sets, self._caller)._replace(rows=max(rows, 1))
+        if not statement.inserts:  # it has searched for its rows
+            note_reads(EffectKind.SQL, [table])
+        has_changed_row = any(change.after != {} for change in self._changes)  # a removed row has None
+        if has_changed_row or self._unread or self._given_row:
+            note_change(effect, [table])
         if self._given_row:
             effect = describe_given_row(effect, self._given_row, self._caller.digests)
         elif _are_rows_wanted(self._caller):
@@ -160,6 +166,7 @@ def prepare_statement(
     if isinstance(text, bytes):
         text = text.decode(errors="replace")
     statement = statements.parse(str(text))
+    note_reads(EffectKind.SQL, statements.find_read_tables(str(text)))
     if statement.changes_schema:
         (current_run.get() or OUTSIDE_TASKS).row_memory = None
     is_query = statement.first_word == "select" or bool(statement.function)

@@ -22,7 +22,7 @@ from experimento.proof.compare.copies import find_equal_calls, keep_one_publicat
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.variation import list_variants
-from experimento.proof.compare.work import has_lasting_work, is_named_as_record
+from experimento.proof.compare.work import is_run_record, list_lasting_changes
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect, name_host
@@ -422,17 +422,22 @@ class UsualRequest:
         """
         if not self.recorded_tasks.issuperset(self.runs):
             return []
-        effects = self._list_work(with_locks=False)
-        without_bookkeeping = [effect for effect in effects if not self.is_bookkeeping(effect.kind, effect.target)]
-        if has_lasting_work(without_bookkeeping, self.declared):
+        if not all(map(self._is_run_record, self._list_lasting_changes())):
             return []
         return sorted(set.intersection(*(baseline.reading_tasks for baseline in self.baselines)))
 
     def list_run_records(self) -> list[str]:
-        """Return the names of its tasks' effects that only a name keeps from counting as work, such as `sql audit`."""
-        writes = [effect for effect in self._list_work(with_locks=False) if effect.action is not Action.CACHE]
-        records = [effect for effect in writes if is_named_as_record(effect, self.declared)]
+        """Return the names of the lasting changes that are guessed to record only that a task ran: `sql audit`."""
+        records = filter(self._is_run_record, self._list_lasting_changes())
         return sorted({name_effect(record.kind, record.target) for record in records})
+
+    def _list_lasting_changes(self) -> list[Effect]:
+        effects = self._list_work(with_locks=False)
+        without_bookkeeping = [effect for effect in effects if not self.is_bookkeeping(effect.kind, effect.target)]
+        return list_lasting_changes(without_bookkeeping)
+
+    def _is_run_record(self, effect: Effect) -> bool:
+        return is_run_record(effect, [baseline.observation for baseline in self.baselines], self.declared)
 
     def _list_work(self, *, with_locks: bool) -> list[Effect]:
         """Return the effects and the HTTP reads of its tasks, apart from publishing each other."""

@@ -7,23 +7,41 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from experimento.proof.compare.changes import are_equal
 from experimento.proof.compare.claims import Claims, Write, list_writes
 from experimento.proof.model.declarations import Declarations
+from experimento.proof.model.evidence import Observation
 from experimento.proof.model.names import Guess
+from experimento.proof.model.recording import list_row_changes
 
 
-def has_lasting_work(effects: Sequence[Effect], declared: Declarations) -> bool:
-    """Return whether some of a request's effects do more than record that its tasks ran."""
+def list_lasting_changes(effects: Sequence[Effect]) -> list[Effect]:
+    """Return those of a request's effects that leave more than a newer time or a cache entry."""
     claims = Claims(effects)
-    for effect in effects:
-        is_compared = not effect.is_read and effect.action is not Action.CACHE  # an ignored effect counts as a cache
-        if is_compared and not is_named_as_record(effect, declared) and _changes_data(effect, claims):
-            return True
-    return False
+    compared = [effect for effect in effects if not effect.is_read and effect.action is not Action.CACHE]
+    return [effect for effect in compared if _changes_data(effect, claims)]  # an ignored effect counts as a cache
 
 
-def is_named_as_record(effect: Effect, declared: Declarations) -> bool:
-    """Return whether an effect goes to a place such as `audit_events` or `/heartbeat`, unless the file overrules it."""
-    has_telling_name = effect.kind not in (EffectKind.MAIL, EffectKind.PUBLISH) and Guess.RUN_RECORD.fits(effect.target)
-    return has_telling_name and not declared.find_treatment(effect.kind, effect.target)
+def is_run_record(effect: Effect, requests: Sequence[Observation], declared: Declarations) -> bool:
+    """Guess whether an effect of the last request only records that its task ran, unless the file overrules that.
+
+    Such an effect goes to a place like `audit_events`, or comes before the task has looked for any work.
+    """
+    if declared.find_treatment(effect.kind, effect.target):
+        return False
+    if effect.kind not in (EffectKind.MAIL, EffectKind.PUBLISH) and Guess.RUN_RECORD.fits(effect.target):
+        return True
+    *earlier_requests, last_request = requests
+    return effect.site in last_request.sites_before_lookups and not _may_find_work(effect, earlier_requests)
+
+
+def _may_find_work(effect: Effect, earlier_requests: Sequence[Observation]) -> bool:
+    """Return whether a write removes something, or may change an existing row that no earlier request changed.
+
+    `UPDATE orders SET paid = 1` finds a new order each time. `UPDATE stats SET runs = runs + 1` finds the same row.
+    """
+    if effect.action is Action.REMOVE or effect.unread:
+        return True
+    earlier_effects = [earlier for request in earlier_requests for earlier in request.list_tick_effects()]
+    earlier_rows = {change.row for change in list_row_changes(earlier_effects)}
+    return any(change.before is not None and change.row not in earlier_rows for change in effect.changes or ())
 
 
 def _changes_data(effect: Effect, claims: Claims) -> bool:

@@ -152,6 +152,7 @@ class Observation:
     after_worker_lost: Sequence[_StoredOperation] = ()  # what handlers did when a pool process died; never compared
     earlier_rows: frozenset[str] = frozenset()  # those of its rows that earlier trials had left unfinished
     reading_tasks: frozenset[str] = frozenset()  # the ids of those that read a file, a table or a key
+    sites_before_lookups: frozenset[str] = frozenset()  # of the writes that a task made before it looked for any data
 
     @property
     def calls(self) -> list[Operation]:

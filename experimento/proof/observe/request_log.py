@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Sequence
 
-from celery_accounting.effects.record import ANY_READ, RUN_BOUNDARY, WORKER_LOST_RUN, Operation
+from celery_accounting.effects.record import RUN_BOUNDARY, WORKER_LOST_RUN, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.inputs.id_spelling import canonical
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
@@ -93,13 +93,15 @@ class RequestLog:
 
     def observe(self) -> Observation:
         """Return what has been read so far."""
+        run_reads = [(end.task, read) for end in self._run_boundaries.values() for read in end.effects if read.is_read]
         return Observation(
             tuple(self.operations),
             [_drop_values(event) for event in self.new_events],
             self.own_tasks,
             reads=tuple(read for read in self.reads if not read.is_query),
             queries=tuple(read for read in self.reads if read.is_query),
-            reading_tasks=frozenset(end.task for end in self._run_boundaries.values() if ANY_READ in end.effects),
+            reading_tasks=frozenset(task for task, _read in run_reads),
+            sites_before_lookups=frozenset(site for _task, read in run_reads for site in read.content),
             next_ticks=self.next_ticks,
             after_worker_lost=tuple(self._after_worker_lost),
             has_id=bool(self.id),

@@ -42,6 +42,13 @@ TRACES = {
     "scratch_file": "Path('scratch').write_text('a'); os.remove('scratch')",
     "ignored": "execute('INSERT INTO visits VALUES (?)', request)",
 }
+# Traces that only their position, before the task's first lookup, tells from work.
+UNNAMED_TRACES = {
+    "sql marks": "execute('INSERT OR IGNORE INTO marks VALUES (?)', request)",
+    "sql workers": "execute('UPDATE workers SET seen = seen + 1')",
+    "redis INCRBY runs": "store.incr('runs')",
+    "file latest": "Path('latest').write_text(request)",
+}
 SOURCE = """
 import glob, logging, os, sqlite3, sys, time
 from contextlib import closing, nullcontext
@@ -105,6 +112,12 @@ def log_request(request, name):
 
 
 @app.task
+def import_and_count(request, name):
+    execute("INSERT OR IGNORE INTO marks VALUES (?)", request)
+    return execute("SELECT count(*) FROM marks")
+
+
+@app.task
 def add_up(request, name):
     import fractions
     logging.getLogger(__name__).warning("adding", stack_info=True)
@@ -114,6 +127,7 @@ def add_up(request, name):
 if __name__ == "__main__":
     execute("CREATE TABLE IF NOT EXISTS uploads (name)")
     execute("CREATE TABLE IF NOT EXISTS imported (name)")
+    execute("CREATE TABLE IF NOT EXISTS marks (request PRIMARY KEY)")
     for table in ("taken (name PRIMARY KEY)", "audit_events (request)", "visits (request)", "workers (seen, busy)"):
         execute("CREATE TABLE IF NOT EXISTS " + table)
     execute("INSERT INTO workers SELECT 0, 0 WHERE NOT EXISTS (SELECT 1 FROM workers)")
@@ -155,10 +169,10 @@ def draw_application(seed):
     return Draw(list(STORES)[seed // 2 % len(STORES)], has_backend, chooser.random() < 0.4, is_periodic)
 
 
-def draw_traced_application(seed):
-    """Any eight seeds in a row have each trace."""
+def draw_traced_application(seed, traces=TRACES):
+    """Consecutive seeds go through the traces."""
     chooser = random.Random(seed)
-    trace = list(TRACES)[seed % len(TRACES)]
+    trace = list(traces)[seed % len(traces)]
     store = chooser.choice([*STORES, *GUARDS])
     has_backend = chooser.random() < 0.5
     return Draw(store, has_backend, chooser.random() < 0.3, has_backend and chooser.random() < 0.5, trace)
@@ -183,7 +197,7 @@ class Uploads:
         source = SOURCE.format(
             backend="os.environ['BROKER']" if self.draw.has_backend else None,
             lock="store.lock('lock-' + request, timeout=2)" if self.draw.has_lock else "nullcontext()",
-            trace=TRACES.get(self.draw.trace, "pass"),
+            trace=(TRACES | UNNAMED_TRACES).get(self.draw.trace, "pass"),
             find=find,
             remove=remove,
             add=add,

@@ -3,9 +3,10 @@
 import pytest
 
 from celery_accounting.effects.digests import NULL
-from celery_accounting.effects.record import Action, Obstacle, RowChange
-from experimento.proof.compare.work import has_lasting_work
+from celery_accounting.effects.record import Action, Obstacle, Operation, RowChange
+from experimento.proof.compare.work import is_run_record, list_lasting_changes
 from experimento.proof.model.declarations import Declarations
+from experimento.proof.model.evidence import Observation
 from tests.support.trials import call, insert, update
 
 PRESENT_TIME = ()
@@ -42,12 +43,42 @@ WORK = {
 }
 
 
+def has_work(effects, *, first_effects=(), earlier_effects=(), treatments=None):
+    """`first_effects` are those that precede the task's lookups."""
+    earlier_operation = Operation("1", 1, 0, has_ended=True, effects=earlier_effects, task="earlier")
+    requests = [
+        Observation([earlier_operation], own_tasks={"earlier": "shop.confirm"}),
+        Observation([], sites_before_lookups=frozenset(effect.site for effect in first_effects)),
+    ]
+    declared = Declarations(treatments=treatments or {})
+    return not all(is_run_record(change, requests, declared) for change in list_lasting_changes(effects))
+
+
 @pytest.mark.parametrize("trace", TRACES)
 def test_a_trace_of_a_run_is_no_work_and_hides_none(trace):
-    assert not has_lasting_work(TRACES[trace], Declarations())
-    hidden = [name for name, work in WORK.items() if not has_lasting_work([*TRACES[trace], work], Declarations())]
+    assert not has_work(TRACES[trace])
+    hidden = [name for name, work in WORK.items() if not has_work([*TRACES[trace], work])]
     assert hidden == []
 
 
-def test_the_file_overrules_a_name():
-    assert has_lasting_work([AUDIT_ROW], Declarations(treatments={"sql audit_events": "work"}))
+@pytest.mark.parametrize("name", ["new row", "value in a key", "new member"])
+def test_a_write_before_the_lookups_is_no_work(name):
+    assert not has_work([WORK[name]], first_effects=[WORK[name]])
+
+
+@pytest.mark.parametrize("name", ["new state", "unread rows", "removed upload"])
+def test_a_write_that_finds_its_own_data_is_work_even_before_the_lookups(name):
+    assert has_work([WORK[name]], first_effects=[WORK[name]])
+
+
+def test_a_row_that_every_request_changes_first_is_no_work():
+    count = update("stats", "runs", 1, 2)
+
+    assert not has_work([count], first_effects=[count], earlier_effects=[update("stats", "runs", 0, 1)])
+
+
+def test_the_file_overrules_each_guess():
+    mark = insert("marks", "a")
+
+    assert has_work([AUDIT_ROW], treatments={"sql audit_events": "work"})
+    assert has_work([mark], first_effects=[mark], treatments={"sql marks": "work"})
