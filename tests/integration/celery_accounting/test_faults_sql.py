@@ -249,3 +249,24 @@ def test_a_write_follows_a_query_on_another_connection_but_not_the_setup_of_its_
     raw_read += "raw.cursor().execute('SELECT n FROM item'); raw.invalidate()\n"
     assert server.bench.run(raw_read + "write(); recover()", LIBRARIES[library])[-1].follows_query
     server.drain()
+
+
+QUERIES = {
+    "django": "def query(text): connection.cursor().execute(text)",
+    "sqlalchemy": "def query(text):\n    with engine.connect() as connection: connection.exec_driver_sql(text)",
+}
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+@pytest.mark.parametrize(("query", "is_lookup"), [("SELECT n FROM item", False), ("SELECT n FROM upload", True)])
+def test_a_write_precedes_a_lookup_only_if_the_task_then_reads_another_table(server, library, query, is_lookup):
+    with server.engine.begin() as connection:
+        connection.exec_driver_sql("CREATE TABLE IF NOT EXISTS upload (n INTEGER)")
+    body = f"recover(); write(); query({query!r}); recover()"
+
+    sent = server.bench.send(server.bench.write(body, LIBRARIES[library] + QUERIES[library]))
+
+    _result, (write,) = server.bench.finish(sent)
+    (read,) = server.bench.wait_for_run_end(sent.id).effects
+    assert list(read.content) == ([write.site] if is_lookup else [])
+    server.drain()
