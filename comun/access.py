@@ -27,6 +27,10 @@ LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invali
 OPEN_PREFIX = "/health/"  # health probes need no token
 _ONLY_FROM_PANEL = N_("Solo la página del propio monitor inicia o detiene ejecuciones.")
 _ADD_OWN_SITE = N_("Si la página es suya, como tras un proxy que cambia Host, añada su nombre a MONITOR_HOSTS.")
+_ADD_FRONT_END = N_("Si la página es suya, añada {host} a MONITOR_HOSTS.")
+_SERVE_FRONT_END = N_(
+    "Si la página es suya, ábrala desde un servidor web, y no como archivo, y añada su nombre a MONITOR_HOSTS."
+)
 _KEEP_HOST = N_("Un proxy debe conservar la cabecera Host, y ese nombre debe estar en MONITOR_HOSTS.")
 
 
@@ -48,7 +52,8 @@ def make_guard(
     replaces the monitor's on that target's route, and opens no other.
 
     `sites` are the hosts, besides a request's own, whose pages may ask for checks and call for a job. They
-    default to `hosts`.
+    default to `hosts`. If the browser marks a request as cross-site, only `GET /status` is open: to those pages, and
+    to a person's click on any page.
     """
     given_names = {host.lower() for host in hosts}
     names = {"localhost", *given_names}
@@ -67,7 +72,11 @@ def make_guard(
         route = environ["PATH_INFO"].lstrip("/")
         cross_site_refusal = _get_cross_site_refusal(route, environ.get("REQUEST_METHOD", ""))
         if cross_site_refusal and is_unsolicited(environ):
-            return Forbidden(_(cross_site_refusal))
+            may_be_wanted = _is_check(route, environ) and not _is_prefetch_or_websocket(environ)
+            is_wanted = may_be_wanted and (_is_click(environ) or _get_page_host(environ) in own_sites)
+            if not is_wanted:
+                remedy = f" {_advise_own_site(environ)}" if may_be_wanted else ""
+                return Forbidden(_(cross_site_refusal) + remedy)
         if route.startswith("heartbeat/") and heartbeat_tokens is not None:
             # WSGI gives the path's UTF-8 bytes as Latin-1 text.
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
@@ -198,12 +207,46 @@ def is_unsolicited(environ: Environ) -> bool:
     See https://www.w3.org/TR/fetch-metadata/ and https://wicg.github.io/nav-speculation/prefetch.html. Every WebSocket
     handshake counts, because Chromium sends no fetch metadata with it and our pages open no WebSocket.
     """
+    return environ.get("HTTP_SEC_FETCH_SITE") == "cross-site" or _is_prefetch_or_websocket(environ)
+
+
+def _is_check(route: str, environ: Environ) -> bool:
+    return route == "status" and environ.get("REQUEST_METHOD") == "GET"
+
+
+def _is_prefetch_or_websocket(environ: Environ) -> bool:
     return (
-        environ.get("HTTP_SEC_FETCH_SITE") == "cross-site"
-        or "prefetch" in environ.get("HTTP_SEC_PURPOSE", "")
+        "prefetch" in environ.get("HTTP_SEC_PURPOSE", "")
         or environ.get("HTTP_PURPOSE") == "prefetch"
         or environ.get("HTTP_UPGRADE", "").lower() == "websocket"
     )
+
+
+def _is_click(environ: Environ) -> bool:
+    """Return whether a person has navigated a whole tab to the URL. A click can also load a frame."""
+    return (
+        environ.get("HTTP_SEC_FETCH_USER") == "?1"
+        and environ.get("HTTP_SEC_FETCH_MODE") == "navigate"
+        and environ.get("HTTP_SEC_FETCH_DEST") == "document"
+    )
+
+
+def _get_page_host(environ: Environ) -> str | None:
+    """Return the host of the page that made the request; None for a local file, or a page that hides it."""
+    return _parse_host(environ.get("HTTP_ORIGIN") or environ.get("HTTP_REFERER") or "")
+
+
+def _parse_host(url: str) -> str | None:
+    """Return a URL's host; None for a malformed URL such as `http://[`, and for `null`, a sandboxed page's origin."""
+    try:
+        return urlsplit(url).hostname
+    except ValueError:
+        return None
+
+
+def _advise_own_site(environ: Environ) -> str:
+    host = _get_page_host(environ)
+    return _(_ADD_FRONT_END, host=host[:LONGEST_HOST]) if host else _(_SERVE_FRONT_END)
 
 
 def _names_foreign_page(environ: Environ, own_sites: Container[str]) -> bool:
@@ -223,14 +266,10 @@ def _names_foreign_page(environ: Environ, own_sites: Container[str]) -> bool:
 
 def _is_foreign_page(url: str, host: str, own_sites: Container[str] = ()) -> bool:
     """Return whether a URL's host is neither that of the Host header nor one of `own_sites`. Ports do not count."""
-    try:
-        page_host = urlsplit(url).hostname
-        own_host = urlsplit(f"//{host}").hostname
-    except ValueError:  # a malformed URL, such as "http://["
+    page_host = _parse_host(url)
+    if page_host is None:
         return True
-    if page_host is None:  # the origin of a sandboxed page is "null"
-        return True
-    return page_host != own_host and page_host not in own_sites
+    return page_host != _parse_host(f"//{host}") and page_host not in own_sites
 
 
 def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException | None:

@@ -1,4 +1,4 @@
-"""Over plain HTTP a browser sends no fetch metadata, so only Origin and Referer reveal another site's page."""
+"""Requests of another site's page. Over plain HTTP a browser sends no fetch metadata, but only Origin and Referer."""
 
 import base64
 
@@ -99,3 +99,51 @@ def test_the_asgi_entry_point_makes_no_check_for_another_sites_page(referer, che
     served = Served()
     answer = served.get(headers=[(b"host", b"localhost:5000"), (b"referer", referer)])
     assert (answer.status, served.ways) == (200 if checks else 403, checks)
+
+
+CROSS_SITE = {"Sec-Fetch-Site": "cross-site", **FOREIGN}
+CLICK = {**CROSS_SITE, "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document", "Sec-Fetch-User": "?1"}
+OWN_FRONT_END = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "cors", "Origin": "http://panel.test:3000"}
+
+
+@pytest.mark.parametrize(
+    ("headers", "status"),
+    [
+        (CLICK, 200),
+        ({**CLICK, "Sec-Fetch-User": ""}, 403),  # a script has navigated
+        ({**CLICK, "Sec-Fetch-Dest": "iframe"}, 403),
+        ({**CLICK, "Sec-Fetch-Mode": "no-cors"}, 403),
+        ({**CLICK, "Sec-Purpose": "prefetch;prerender"}, 403),
+        (OWN_FRONT_END, 200),
+        ({**CROSS_SITE, "Referer": "http://panel.test:3000/"}, 200),  # a `no-cors` fetch has no Origin
+        ({**OWN_FRONT_END, "Purpose": "prefetch"}, 403),
+        ({**OWN_FRONT_END, "Upgrade": "websocket"}, 403),
+        ({**OWN_FRONT_END, "Origin": "http://panel.test.other.test"}, 403),
+        ({**OWN_FRONT_END, "Origin": "null", "Referer": "http://panel.test/"}, 403),  # redirected by another site
+        ({**OWN_FRONT_END, "Origin": "http://127.0.0.1:3000"}, 403),  # accepted as a Host, but not in MONITOR_HOSTS
+    ],
+)
+def test_of_cross_site_requests_only_a_click_and_a_listed_page_make_a_check(headers, status):
+    assert request_status("GET /status", headers) == status
+
+
+@pytest.mark.parametrize("headers", [CLICK, OWN_FRONT_END])
+@pytest.mark.parametrize(
+    "route", ["HEAD /status", "POST /status", "GET /heartbeat/job/fail", "GET /api/comparison", "POST /api/runs"]
+)
+def test_a_click_and_a_listed_page_open_no_other_route(route, headers):
+    assert request_status(route, headers) == 403
+
+
+@pytest.mark.parametrize("headers", [CLICK, OWN_FRONT_END])
+def test_a_click_and_a_listed_page_still_need_the_token(headers):
+    assert request_status("GET /status", headers, TOKEN) == 401
+
+
+@pytest.mark.parametrize(
+    ("origin", "advice"),
+    [("http://localhost:3000", "añada localhost a MONITOR_HOSTS"), ("null", "y no como archivo")],
+)
+def test_the_refusal_of_a_front_end_says_how_to_admit_it(origin, advice):
+    environ = {"PATH_INFO": "/status", "REQUEST_METHOD": "GET", "HTTP_SEC_FETCH_SITE": "cross-site"}
+    assert advice in make_guard(token="", allow_public=False)({**environ, "HTTP_ORIGIN": origin}).description
