@@ -101,7 +101,7 @@ def _describe_missing_worker(consumers: QueueConsumers) -> str:
             "reinícielo con: python -m experimento restart {queue}",
             queue=queue,
         )
-    command = _format_worker_command(queue)
+    command = format_worker_command(queue)
     if queue == Role.LOGS.id:
         return _(
             "La cola «logs» no tiene consumidor, así que nadie escribe logs.txt ni call_center_status.txt. "
@@ -111,8 +111,13 @@ def _describe_missing_worker(consumers: QueueConsumers) -> str:
     return _("La cola «{queue}» no tiene consumidor. Arránquelo con: {command}", queue=queue, command=command)
 
 
-def _format_worker_command(queue: str) -> str:
-    """Return the form of the README's command that works on every platform."""
+def format_api_command(port: int) -> str:
+    """Return the form of the README's command for the monitor's API that works on every platform."""
+    return f"{spell_script('flask')} --app monitor.app run --port={port}"
+
+
+def format_worker_command(queue: str) -> str:
+    """Return the form of the README's command for a queue's worker that works on every platform."""
     role = next(role for role in Role if role.id == queue)
     application = _APPLICATIONS.get(role, role.module)
     return f"{spell_script('celery')} -A {application}.celery worker -l info --pool=solo -Q {queue}"

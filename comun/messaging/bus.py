@@ -13,6 +13,7 @@ from typing import Any, Never
 from celery import current_task, signals
 from celery.worker import state as worker_state
 
+from comun import role_start
 from comun.checks import Check, decode, encode, stamp
 from comun.clock import Clock
 from comun.config.settings import Settings
@@ -69,6 +70,8 @@ class Bus:
         """Create the role's Celery application and make it the default. `role` is a `Role` or its id."""
         if isinstance(role, str):
             role = {member.id: member for member in Role}[role]
+        role_start.flush_printed_lines()
+        role_start.explain_direct_run(role, settings.monitor_port)
         self.celery = SuiteCelery(settings, role.id)
         self.celery.set_default()  # for `shared_task` and signatures, in every thread
         self.store = self.celery.store

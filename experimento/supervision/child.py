@@ -5,7 +5,8 @@ import os
 import signal
 import time
 from asyncio.subprocess import Process
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 
 from comun.shell import kill_session
 from experimento.supervision import windows
@@ -45,7 +46,8 @@ class Child:
         self._lock = lock
         self._nursery = nursery
         self._process: Process | ForkedProcess | windows.JobProcess | None = None
-        self._output_ended = asyncio.Event()
+        self._has_stdout_pipe = spec.shows_prints and console.shows_prints
+        self._pipe_ends: list[asyncio.Event] = []  # each is set when a pipe of the current process has closed
 
     @property
     def pid(self) -> int | None:
@@ -82,22 +84,23 @@ class Child:
         self.said_ready = not self.spec.ready_text
         self.retry.clear()
         self._voice.last.clear()
-        self._output_ended.clear()
-        output, write_end = os.pipe()
-        try:
-            # Use our own pipe. With asyncio's, Python 3.11 reports the exit only after the pipe is closed.
+        self._pipe_ends.clear()
+        with ExitStack() as write_ends:
+            # Use our own pipes. With asyncio's, Python 3.11 reports the exit only after they are closed.
+            output = write_ends.enter_context(self._open_pipe(self._make_output_reader(), self._voice.end))
+            stdout = None
+            if self._has_stdout_pipe:
+                stdout = write_ends.enter_context(self._open_pipe(self._voice.feed_printed, self._voice.end_printed))
             self._process = await self._nursery.start(
                 self.spec.argv,
                 is_loaded=bool(self.spec.loads),
-                output=write_end,
+                output=output,
+                stdout=stdout,
                 kept=self._lock,
                 orphaned=self.spec.orphaned,
                 directory=self.spec.directory,
                 environment=self.spec.environment,
             )
-        finally:
-            os.close(write_end)
-            self._listen(output)
         self.created = read_creation_time(self._process.pid)
         self.enter("starting")
 
@@ -107,7 +110,7 @@ class Child:
         code = await self._process.wait()
         self.kill()  # granian's workers would keep the port open
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._output_ended.wait(), 1)
+            await asyncio.wait_for(asyncio.gather(*(end.wait() for end in self._pipe_ends)), 1)
         self._process = None
         self.ready.clear()
         self.enter("stopped")
@@ -146,32 +149,49 @@ class Child:
             if self.spec.is_service:
                 kill_session(self._process.pid)
 
-    def _listen(self, output: int) -> None:
-        loop = asyncio.get_running_loop()
+    def _make_output_reader(self) -> Callable[[bytes], None]:
+        """Return a function that logs each chunk of one start's output, and watches it for readiness and crashes."""
         ready_text = self.spec.ready_text.encode()
         recent = b""
         crash_text = self.spec.crash_text.encode()
         crashes = 0
 
-        def take(chunk: bytes) -> None:
+        def read_chunk(chunk: bytes) -> None:
             nonlocal recent, crashes
-            if chunk:
-                if not self.said_ready:
-                    recent = recent[-len(ready_text) :] + chunk  # the text may span two chunks
-                    self.said_ready = ready_text in recent
-                self._voice.feed(chunk)
-                if crash_text and self.ready_at is None and crash_text in chunk:
-                    crashes += chunk.count(crash_text)
-                    if crashes >= MAX_STARTUP_CRASHES:
-                        self.terminate()
-                return
-            self._voice.end()
-            if not windows.IS_WINDOWS:
-                loop.remove_reader(output)
-            os.close(output)
-            self._output_ended.set()
+            if not self.said_ready:
+                recent = recent[-len(ready_text) :] + chunk  # the text may span two chunks
+                self.said_ready = ready_text in recent
+            self._voice.feed(chunk)
+            if crash_text and self.ready_at is None and crash_text in chunk:
+                crashes += chunk.count(crash_text)
+                if crashes >= MAX_STARTUP_CRASHES:
+                    self.terminate()
 
-        if windows.IS_WINDOWS:
-            windows.read_output(output, CHUNK, take)
-        else:
-            loop.add_reader(output, lambda: take(os.read(output, CHUNK)))
+        return read_chunk
+
+    @contextmanager
+    def _open_pipe(self, on_chunk: Callable[[bytes], None], on_end: Callable[[], None]) -> Iterator[int]:
+        """Give a pipe's write end for a new process. Then close our copy of it, and read the pipe in the background."""
+        loop = asyncio.get_running_loop()
+        read_end, write_end = os.pipe()
+        has_ended = asyncio.Event()
+        self._pipe_ends.append(has_ended)
+
+        def take(chunk: bytes) -> None:
+            if chunk:
+                on_chunk(chunk)
+                return
+            on_end()
+            if not windows.IS_WINDOWS:
+                loop.remove_reader(read_end)
+            os.close(read_end)
+            has_ended.set()
+
+        try:
+            yield write_end
+        finally:
+            os.close(write_end)
+            if windows.IS_WINDOWS:
+                windows.read_output(read_end, CHUNK, take)
+            else:
+                loop.add_reader(read_end, lambda: take(os.read(read_end, CHUNK)))

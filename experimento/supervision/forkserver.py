@@ -1,7 +1,7 @@
 """The fork server: preloads the shared modules and forks the suite's processes (decision 0032). Linux only.
 
-It runs as `python -m experimento.supervision.forkserver DESCRIPTOR MODULES…`. Each request carries two descriptors: one
-for the new process's output and one for it to inherit. The server replies with the PID, and later with the exit code.
+It runs as `python -m experimento.supervision.forkserver DESCRIPTOR MODULES…`. Each request carries three descriptors:
+the new process's stdout and stderr, and one to inherit. The server replies with the PID, and later with the exit code.
 """
 
 import asyncio
@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module, invalidate_caches
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 
@@ -35,6 +36,13 @@ _FORK_TIMEOUT = 10.0  # seconds allowed for a fork, including the preload; a lit
 _REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
 _DATA = (ROOT / "comun" / "aliases.txt", ROOT / "pyproject.toml")  # what the fork server reads besides modules
 _LAUNCHER = "monitor.worker"  # a user's edit may import it; it would start the monitor's threads in every worker
+
+
+class _Streams(NamedTuple):
+    """The descriptors to which a new process writes."""
+
+    stdout: int
+    stderr: int
 
 
 class ForkedProcess:
@@ -78,7 +86,9 @@ class ForkServer:
         argv = python_command("experimento.supervision.forkserver", str(server_end.fileno()), *modules)
         try:
             with server_end:
-                self._process = await self._launch(argv, DEVNULL, server_end.fileno(), signal.SIGKILL)
+                self._process = await self._launch(
+                    argv, _Streams(DEVNULL, DEVNULL), server_end.fileno(), signal.SIGKILL
+                )
         except OSError:  # out of processes or memory; the next start reports it
             client_end.close()
             return
@@ -96,20 +106,22 @@ class ForkServer:
         orphaned: signal.Signals,
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
+        stdout: int | None = None,
     ) -> "Process | ForkedProcess":
         """Start a program in its own session. Raises OSError.
 
-        `output` is the descriptor for stdout and stderr; `kept` is inherited. On Linux, the kernel sends the `orphaned`
-        signal if the supervisor is killed. With `is_loaded` the program is forked; only other programs may have their
-        own `directory` and `environment`.
+        `output` is the descriptor for stderr and, by default, for `stdout`; `kept` is inherited. On Linux, the kernel
+        sends the `orphaned` signal if the supervisor is killed. With `is_loaded` the program is forked; only other
+        programs may have their own `directory` and `environment`.
         """
-        forked = await self._fork(argv, output, kept, orphaned) if is_loaded else None
-        return forked or await self._launch(argv, output, kept, orphaned, directory=directory, environment=environment)
+        streams = _Streams(output if stdout is None else stdout, output)
+        forked = await self._fork(argv, streams, kept, orphaned) if is_loaded else None
+        return forked or await self._launch(argv, streams, kept, orphaned, directory=directory, environment=environment)
 
     async def _launch(
         self,
         argv: Sequence[str],
-        output: int,
+        streams: _Streams,
         lock: int,
         death_signal: signal.Signals,
         *,
@@ -119,8 +131,8 @@ class ForkServer:
         return await asyncio.create_subprocess_exec(
             *argv,
             stdin=DEVNULL,
-            stdout=output,
-            stderr=output,
+            stdout=streams.stdout,
+            stderr=streams.stderr,
             cwd=directory or WORK_DIR,
             env=environment or self._environment,
             start_new_session=True,
@@ -130,14 +142,14 @@ class ForkServer:
         )
 
     async def _fork(
-        self, argv: Sequence[str], output: int, lock: int, death_signal: signal.Signals
+        self, argv: Sequence[str], streams: _Streams, lock: int, death_signal: signal.Signals
     ) -> "ForkedProcess | None":
         """Request a fork that runs `python -m …`. Return None if the server is unavailable; a hung server is killed."""
         if self._channel is None or self._process is None:
             return None
         reply: asyncio.Future[ForkedProcess | None] = asyncio.get_running_loop().create_future()
         try:
-            socket.send_fds(self._channel, [json.dumps([*argv[2:], int(death_signal)]).encode()], [output, lock])
+            socket.send_fds(self._channel, [json.dumps([*argv[2:], int(death_signal)]).encode()], [*streams, lock])
         except OSError:
             return None
         self._pending.append(reply)
@@ -219,7 +231,7 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
     signal.signal(signal.SIGCHLD, reap)
     server_pid = os.getpid()
     while True:
-        request, descriptors, _, _ = socket.recv_fds(channel, _MAX_MESSAGE, 2)
+        request, descriptors, _, _ = socket.recv_fds(channel, _MAX_MESSAGE, 3)
         if not request:
             return
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})  # report the PID before the exit code
@@ -231,7 +243,7 @@ def main(channel: socket.socket, modules: Iterable[str]) -> None:
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGCHLD})
             channel.close()
-            _run_in_child(json.loads(request), descriptors[0], server_pid)
+            _run_in_child(json.loads(request), _Streams(*descriptors[:2]), server_pid)
         tell(pid, None)
         for descriptor in descriptors:
             os.close(descriptor)
@@ -268,15 +280,15 @@ def _count_resources() -> tuple[int, int]:
     return threading.active_count(), psutil.Process().num_fds()
 
 
-def _run_in_child(order: Sequence[str | int], output: int, nursery: int) -> None:
+def _run_in_child(order: Sequence[str | int], streams: _Streams, nursery: int) -> None:
     """Run the requested module as `__main__` in a new session, then exit."""
     *argv, death_signal = order
     os.setsid()
     if set_death_signal := make_parent_death_hook(nursery, signal.Signals(int(death_signal))):
         set_death_signal()
-    for descriptor in (1, 2):
-        os.dup2(output, descriptor)
-    os.close(output)
+    for standard_descriptor, descriptor in enumerate(streams, start=1):
+        os.dup2(descriptor, standard_descriptor)
+        os.close(descriptor)
     atexit.register(gc.freeze)  # skips the garbage collection at exit, which takes 0.2 s
     invalidate_caches()  # the program's own package may have new files
     module, *sys.argv[1:] = map(str, argv)

@@ -15,6 +15,8 @@ from experimento.supervision.probes import Probes
 BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, then the rest; shutdown is in reverse
 RESERVED_DESCRIPTORS = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
 MIN_KEEP_ALIVE_DESCRIPTORS = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
+# Sends granian's log to stderr, so that the API's stdout has only what its code prints.
+GRANIAN_LOGGING = Path(__file__).with_name("granian_logging.json")
 BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 # Modules for the fork server to preload. Never a role's launcher, which reads the settings and builds its application.
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3", "cronsim", "encodings.idna")
@@ -57,6 +59,7 @@ class ChildSpec:
     ready_text: str = ""  # text that must appear in its output before it counts as ready
     crash_text: str = ""  # text that it prints when one of its own subprocesses has crashed
     reloads: bool = True  # whether `up --reload` restarts it
+    shows_prints: bool = False  # it logs to stderr, so the console shows its stdout
 
     @property
     def role(self) -> str:
@@ -87,7 +90,8 @@ def plan_processes(
     loads = _API + _TARGETS if settings.targets else _API
     argv = _build_api_command(settings, sockets)
     # granian respawns forever if its workers crash slowly or in turns, so the supervisor counts the crashes.
-    api = ChildSpec("api", argv, API, probes.api_is_ready, loads=loads, crash_text="Unexpected exit from worker")
+    crash_text = "Unexpected exit from worker"
+    api = ChildSpec("api", argv, API, probes.api_is_ready, loads=loads, crash_text=crash_text, shows_prints=True)
     return specs + [api] * (Role.API in roles)
 
 
@@ -103,7 +107,7 @@ def _build_worker_spec(role: Role, probes: Probes, number: int) -> ChildSpec:
     module = Role.API.module if role is Role.MONITOR else role.module
     argv = python_command("experimento.supervision.worker", f"{module}.celery", role.id, name)
     stage = LOGS if role is Role.LOGS else WORKERS
-    return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER)
+    return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER, shows_prints=True)
 
 
 def _build_api_command(settings: Settings, sockets: int) -> tuple[str, ...]:
@@ -122,6 +126,7 @@ def _build_api_command(settings: Settings, sockets: int) -> tuple[str, ...]:
         "--respawn-interval": 0.1,
         "--workers-kill-timeout": EXIT_TIMEOUT,
         "--log-level": "error",  # includes worker crashes; the supervisor reports starts and stops
+        "--log-config": GRANIAN_LOGGING,
     }
     # With few descriptors, idle keep-alive connections would lock other clients out for seconds. Measured with `ulimit
     # -n 256` and 1,000 clients that pause for a second: 15.6 s at worst, against 1.1 s without keep-alive.

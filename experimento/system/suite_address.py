@@ -5,8 +5,8 @@ import socket
 from urllib.parse import urlsplit
 
 from comun.config.settings import Settings
+from comun.consumers import format_api_command
 from comun.i18n.language import _
-from comun.installation import spell_script
 from experimento.supervision import running
 
 SILENCE = 5.0  # seconds without a sign of life; Windows takes two to refuse a connection
@@ -21,11 +21,10 @@ def is_own_suite(url: str, settings: Settings) -> bool:
 def describe_stopped_api(url: str) -> str:
     """Say that the monitor's API does not listen at a local URL, and how to start it by hand."""
     _host, port = get_host_and_port(url)
-    command = f"{spell_script('flask')} --app monitor.app run --port={port}"
     return _(
         "La API del monitor no escucha en el puerto {port}. Arránquela desde la raíz del proyecto con: {command}",
         port=port,
-        command=command,
+        command=format_api_command(port),
     )
 
 

@@ -26,6 +26,7 @@ from experimento.supervision.console.lines import (
     to_json_lines,
 )
 from experimento.supervision.console.log_file import LogFile
+from experimento.supervision.console.print_echo import RATE, PrintEcho
 from experimento.supervision.console.table import SuiteSnapshot, render_frame
 from experimento.supervision.console.terminal import Terminal
 from experimento.supervision.probes import WorkSnapshot
@@ -41,9 +42,9 @@ KEPT_LINES = 24  # shown after a failed `restart`: the tracebacks of several API
 class Console:
     """Non-blocking output. Background threads do the writing, and drop lines if the destination is too slow.
 
-    A terminal shows the supervisor's messages above a live table. Other destinations get only the messages. With
-    `verbose`, the output of every process replaces the table, each line prefixed with the process name. Each process,
-    and the supervisor itself, also has a log file in `directory`.
+    A terminal shows the supervisor's messages above a live table. Other destinations get only the messages. Both
+    also get what a role prints. With `verbose`, the output of every process replaces the table, each line prefixed with
+    the process name. Each process, and the supervisor itself, also has a log file in `directory`.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Console:
             os.isatty(descriptor) and not as_json and not (detected.is_dumb_terminal or detected.legacy_windows)
         )
         self.verbose = verbose
+        self.shows_prints = not (verbose or as_json)  # apart from the logs; `verbose` shows both as one stream
         self._bold = is_terminal and verbose
         self._coloured = is_terminal and not detected.no_color
         self._as_json = as_json
@@ -217,12 +219,30 @@ class ProcessOutput:
         self._prefix = prefix
         self._as_json = as_json
         self._lines = LineSplitter(LONGEST_OBJECT if as_json else LONGEST_LINE, is_foreign=is_service)
+        self._printed_lines = LineSplitter()
+        self._echo = PrintEcho()
 
     def feed(self, chunk: bytes) -> None:
         self._write(self._lines.feed(chunk))
 
     def end(self) -> None:
         self._write(self._lines.end())
+
+    def feed_printed(self, chunk: bytes) -> None:
+        """Take a chunk of a role's stdout, if that has a pipe of its own."""
+        self._show_printed(self._printed_lines.feed(chunk))
+
+    def end_printed(self) -> None:
+        self._show_printed(self._printed_lines.end())
+
+    def _show_printed(self, lines: bytes) -> None:
+        self.file.write(lines)
+        was_limited = self._echo.is_limited
+        if shown_lines := self._echo.select(lines, time.monotonic()):
+            self._console.put(prefix_lines(shown_lines, self._prefix))
+        if self._echo.is_limited and not was_limited:
+            text = _("«{name}» imprime mucho: aquí se muestran {rate} líneas por segundo, y las demás están en {path}.")
+            self._console.say(text.format(name=self._name, rate=RATE, path=shorten_path(self.file.path)))
 
     def _write(self, lines: bytes) -> None:
         if not lines:

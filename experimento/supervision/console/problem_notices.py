@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator, Sequence
 
 from comun.i18n.language import _
-from comun.store.role_errors import ErrorKind, describe_errors
+from comun.store.role_errors import ErrorKind, ImportCure, describe_errors
 from comun.store.service_states import ServiceReport
 from experimento.supervision.probes import WorkSnapshot
 
@@ -15,11 +15,12 @@ class ProblemNotices:
         """Errors from before `started` (epoch seconds) are of other code. `supervised` are names of processes."""
         self._started = started
         self._supervised = supervised
-        self._errors: set[tuple[str, ErrorKind]] = set()
+        self._errors: set[tuple[str, ErrorKind, ImportCure | None]] = set()
         self._channels: set[str] = set()
 
     def poll(self, work: WorkSnapshot, services: Sequence[ServiceReport] = ()) -> Iterator[str]:
-        errors = {(error.role, error.kind): error for error in work.errors if error.at >= self._started}
+        own_errors = [error for error in work.errors if error.at >= self._started]
+        errors = {(error.role, error.kind, error.import_cure): error for error in own_errors}
         if new_errors := [error for key, error in errors.items() if key not in self._errors]:
             yield "\n".join(describe_errors(new_errors, self._supervised, services))
         self._errors = set(errors)

@@ -19,6 +19,7 @@ from experimento.supervision.console.background_writer import BUFFER_SIZE
 from experimento.supervision.console.console import Console
 from experimento.supervision.console.lines import LONGEST_LINE, LineSplitter, prefix_lines
 from experimento.supervision.console.log_file import LogFile
+from experimento.supervision.console.print_echo import BURST, RATE, PrintEcho
 from experimento.supervision.probes import WorkSnapshot
 from experimento.supervision.running import Process
 from tests.support.screen import Screen
@@ -450,3 +451,12 @@ def test_single_answers_of_the_call_center_are_shown_and_those_of_a_load_are_not
     assert "carga" in notice
     assert not any(echo.select(others, second) for second in range(30, 40))
     assert echo.select(answer, 40) == ["Status - Disponible :)"]
+
+
+def test_printed_lines_pass_in_a_burst_then_at_a_steady_rate_and_whole_again_after_a_rest():
+    echo = PrintEcho()
+    flood = b"x\n" * 5_000
+    assert (echo.select(b"a\n\nb\n", 100.0), echo.is_limited) == (b"a\nb\n", False)
+    assert (echo.select(flood, 100.0).count(b"\n"), echo.is_limited) == (BURST - 2, True)
+    assert sum(echo.select(flood, 100 + tick / 64).count(b"\n") for tick in range(1, 129)) == 2 * RATE
+    assert (echo.select(b"c\n", 200.0), echo.is_limited) == (b"c\n", False)
