@@ -25,6 +25,7 @@ from comun.config.settings import get_user_environment
 from comun.errors import MalformedMessage, StoreUnavailable, TaskMistake, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
+from comun.messaging.missing_module import find_import_cure
 from comun.secrets import mask
 from comun.store import role_errors
 from comun.store.retry import Loop
@@ -212,6 +213,7 @@ def build_error(
     `function` is blamed if no line of the role raised it, as when Flask rejects what a view has returned.
     """
     detail = describe_exception(exc)
+    import_cure = None
     frames = [(frame, line) for frame, line in traceback.walk_tb(exc.__traceback__) if not _is_library(frame)]
     places = _list_places([(frame, line) for frame, line in frames if not _is_plumbing(frame)])
     places = places or locate_function(function) or _list_places(frames[-1:])
@@ -225,7 +227,10 @@ def build_error(
     elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):
         detail = f"{type(exc).__name__}: {mask(exc.msg)}"
         places = [_format_place(str(exc.filename), exc.lineno or 1)]
-    return RoleError(role.id, kind or ErrorKind.RAISED, detail, places, time.time(), loaded)
+    elif isinstance(exc, ModuleNotFoundError) and frames:
+        importing_frame, line = frames[-1]
+        import_cure = find_import_cure(exc.name or "", Path(importing_frame.f_code.co_filename), line)
+    return RoleError(role.id, kind or ErrorKind.RAISED, detail, places, time.time(), loaded, import_cure)
 
 
 def describe_exception(exc: BaseException) -> str:

@@ -58,6 +58,27 @@ _TEXTS_WITHOUT_SERVICE = {  # the errors that a call to a missing service can ca
 }
 
 
+class ImportCure(NamedTuple):
+    """How to make a missing module importable: with another `statement`, or else with a `command` that installs it."""
+
+    module: str
+    statement: str = ""
+    environment: str = ""  # the folder of the Python environment that runs the role
+    command: str = ""
+
+    def describe(self) -> str:
+        if self.statement:
+            text = N_("Para que «{module}» se importe desde cualquier carpeta, escriba en esa línea: {statement}")
+            return _(text, module=self.module, statement=self.statement)
+        return _(
+            "La suite se ejecuta en el entorno {environment}, que no tiene «{module}». "
+            "Si es un paquete, instálelo allí con: {command}",
+            environment=self.environment,
+            module=self.module,
+            command=self.command,
+        )
+
+
 class RoleError(NamedTuple):
     """An error in a role's code. Times are epoch seconds."""
 
@@ -67,6 +88,11 @@ class RoleError(NamedTuple):
     places: Sequence[str]  # its `file:line`, and then its caller's
     at: float
     loaded: float  # when the process loaded its code
+    import_cure: ImportCure | None = None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields that `parse_error` reads."""
+        return {**self._asdict(), "import_cure": self.import_cure and self.import_cure._asdict()}
 
     def describe(self, services: Sequence[ServiceReport] = ()) -> str:
         place, *callers = self.places or ["?"]
@@ -78,7 +104,7 @@ class RoleError(NamedTuple):
     def may_be_due_to(self, services: Sequence[ServiceReport]) -> bool:
         """Return whether one of these services may be the cause. The suite does not know which code calls them."""
         was_missing = any(not service.is_ready or service.had_outage_near(self.at) for service in services)
-        return was_missing and self.kind in _TEXTS_WITHOUT_SERVICE
+        return was_missing and self.kind in _TEXTS_WITHOUT_SERVICE and not self.import_cure
 
     @property
     def is_lasting(self) -> bool:
@@ -115,14 +141,7 @@ def describe_errors(
         if error.may_be_due_to(services):
             messages.append(error.describe(services))
             continue
-        cure = _("Corrija el código y reinicie ese proceso en su terminal.")
-        if error.kind is ErrorKind.NOT_RELOADED:
-            cure = _("Corrija el archivo y guárdelo de nuevo.")
-        elif error.role in supervised:
-            cure = _(
-                "Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role
-            )
-        messages += [error.describe(), cure]
+        messages += [error.describe(), *_describe_cure(error, is_supervised=error.role in supervised)]
         may_stop_api = error.role == Role.MONITOR.id and error.kind in (ErrorKind.START, ErrorKind.STUCK)
         if may_stop_api and Role.API.id in supervised:
             messages.append(
@@ -135,10 +154,23 @@ def describe_errors(
     return messages
 
 
+def _describe_cure(error: RoleError, *, is_supervised: bool) -> list[str]:
+    if error.kind is ErrorKind.NOT_RELOADED:
+        return [_("Corrija el archivo y guárdelo de nuevo.")]
+    if error.import_cure and is_supervised:
+        restart = _("Después, reinicie el proceso con: python -m experimento restart {name}", name=error.role)
+        return [error.import_cure.describe(), restart]
+    if error.import_cure:
+        return [error.import_cure.describe(), _("Después, reinicie ese proceso en su terminal.")]
+    if is_supervised:
+        return [_("Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role)]
+    return [_("Corrija el código y reinicie ese proceso en su terminal.")]
+
+
 def write_error(client: redis.Redis, error: RoleError, lifetime: int = LIFETIME) -> None:
     """Store a role's error for `lifetime` seconds, in place of its previous one. Raises StoreUnavailable."""
     with store.translate_errors():
-        client.set(KEYS[_ROLES[error.role]], json.dumps(error._asdict()), ex=lifetime)
+        client.set(KEYS[_ROLES[error.role]], json.dumps(error.to_json()), ex=lifetime)
 
 
 def expire_error(client: redis.Redis, role: Role, seconds: int) -> None:
@@ -168,4 +200,9 @@ def parse_error(fields: Mapping[str, Any]) -> RoleError:
         places=[clean(place, _MAX_DETAIL) for place in fields["places"][:2]],
         at=entries.parse_time(fields["at"]),
         loaded=entries.parse_time(fields["loaded"]),
+        import_cure=_parse_import_cure(fields["import_cure"]) if fields.get("import_cure") else None,
     )
+
+
+def _parse_import_cure(fields: Mapping[str, Any]) -> ImportCure:
+    return ImportCure(*(clean(fields[name], _MAX_DETAIL) for name in ImportCure._fields))

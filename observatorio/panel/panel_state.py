@@ -137,7 +137,7 @@ def build_state(
         "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
         "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
         "problems": problems if broker["ok"] else [],
-        "errors": [cast("responses.CodeError", error._asdict()) for error in facts.errors],
+        "errors": [cast("responses.CodeError", error.to_json()) for error in facts.errors],
         "services": [cast("responses.UserService", service._asdict()) for service in facts.services],
         "outbox": {"size": facts.outbox, "oldest_ms": _estimate_longest_wait(facts, plan.timeline, now)},
         "dead_letters": facts.dead_letters,

@@ -416,6 +416,14 @@ class UnreadableEntries(TypedDict):
     entries: Count
 
 
+@_described(N_("Cómo importar un módulo que falta: con otra sentencia, o tras instalarlo con una orden."))
+class ImportCureJson(TypedDict):
+    module: str
+    statement: str
+    environment: str
+    command: str
+
+
 @_described(N_("El último error del código de un rol; `places` da su archivo y su línea."))
 class CodeError(TypedDict):
     role: str
@@ -424,6 +432,7 @@ class CodeError(TypedDict):
     places: list[str]
     at: float
     loaded: float
+    import_cure: ImportCureJson | None
 
 
 @_described(N_("Un servicio de `up --services`; `outage` da el principio y el fin de su última interrupción."))
