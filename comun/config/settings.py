@@ -156,9 +156,7 @@ class Settings:
                 except quantities.AmbiguousQuantity as exc:
                     raise ConfigurationError(f"{variable}: {exc}") from None
                 except ValueError as exc:
-                    secret = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER"))
-                    secret = secret or "@" in text or "://" in text
-                    masked_text = secrets.MASK if secret else text
+                    masked_text = secrets.MASK if may_hold_secret(variable, text) else text
                     where = variable if _is_set(variable, environ) else item.metadata["file"]
                     raise ConfigurationError(
                         _("{where}={shown}: debe ser {wanted}", where=where, shown=masked_text, wanted=exc)
@@ -226,6 +224,12 @@ class Settings:
             if name.startswith(RELOADED) and variables[name] == default and not is_configured(name, environ):
                 del variables[name]
         return variables
+
+
+def may_hold_secret(variable: str, text: str) -> bool:
+    """Return whether a setting's text, which may be invalid, must not be shown."""
+    has_secret_name = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER", "COMMAND"))
+    return has_secret_name or "@" in text or "://" in text
 
 
 def _format_value(value: object) -> str:

@@ -16,7 +16,7 @@ from pathlib import Path
 import click
 
 from comun import logs_claim, store
-from comun.config.settings import Settings, is_configured
+from comun.config.settings import Settings, get_user_environment, is_configured
 from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.figures import count, decimal
@@ -28,6 +28,7 @@ from comun.store import requirements as store_requirements
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Choice, Count
+from experimento.cli.unread_settings import describe_unread_settings
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
 from experimento.supervision import broker as embedded
@@ -318,6 +319,7 @@ def _finish_start(
         lines.append(build_welcome(settings, seconds))
     else:
         lines.append(_describe_ready(options.parts, seconds))
+    lines += describe_unread_settings(WORK_DIR, get_user_environment())  # last, where it is seen
     return "\n".join(lines)
 
 

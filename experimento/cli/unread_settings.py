@@ -1,0 +1,74 @@
+"""Warn of settings in a `.env` or `.flaskenv`. The suite reads neither, so it would run another experiment."""
+
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import fields
+from pathlib import Path
+
+from comun.config.settings import Settings, may_hold_secret
+from comun.errors import ConfigurationError
+from comun.i18n.language import _
+from comun.inputs import text_reader
+from comun.messages import Role
+from comun.quoting import spell_export
+from comun.text import clean
+from experimento.system.file import env_file
+
+FILE_NAMES = (".env", ".flaskenv")
+_PARSERS = {item.metadata["variable"]: item.metadata["parse"] for item in fields(Settings)}
+_PARSERS |= {item.metadata["file"]: str for item in fields(Settings) if item.metadata["file"]}
+
+
+def describe_unread_settings(folder: Path, environment: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each such file, in `folder` or in a role's, whose settings differ from the environment's."""
+    role_folders = dict.fromkeys(role.module.partition(".")[0] for role in Role)
+    for name in (Path(role_folder, file_name) for role_folder in ("", *role_folders) for file_name in FILE_NAMES):
+        values = _read_valid_lines(folder / name)
+        if "COMPOSE_FILE" in values:  # the file is for Docker Compose
+            continue
+        exports = [
+            _format_export(variable, value)
+            for variable, value in values.items()
+            if variable in _PARSERS and not _is_same_value(variable, value, environment.get(variable, ""))
+        ]
+        if exports:
+            warning = _(
+                "Aviso: la suite no lee {file}, así que no aplica sus ajustes. Para aplicarlos, deténgala, escriba "
+                "esto en esta terminal y arránquela de nuevo:",
+                file=name.as_posix(),
+            )
+            yield "\n  ".join([warning, *exports])
+
+
+def _read_valid_lines(path: Path) -> dict[str, str]:
+    """Return a file's variables. Other tools own its syntax, so a line that we cannot read hides no other."""
+    try:
+        if not path.is_file():  # `.env` may be a virtual environment, or a password manager's pipe
+            return {}
+        with path.open("rb") as stream:
+            content = text_reader.read_bounded(stream, path, text_reader.DOCUMENT_LIMIT)
+        # PowerShell 5 appends UTF-16 to any file. Without its mark and its null bytes, that reads as Windows-1252.
+        text = text_reader.decode(content.removeprefix(BOM_UTF16_LE).removeprefix(BOM_UTF16_BE).replace(b"\0", b""))
+    except (OSError, ConfigurationError):
+        return {}
+    values: dict[str, str] = {}
+    for line in text.splitlines():
+        with suppress(ConfigurationError):
+            values |= env_file.parse(line, path, allows_any_value=True)
+    return values
+
+
+def _is_same_value(variable: str, first: str, second: str) -> bool:
+    """Return whether two texts set a variable alike, as `0.5` and `50%` do."""
+    first, second = first.strip(), second.strip()
+    if not (first and second):
+        return first == second
+    with suppress(ValueError, ConfigurationError):
+        return bool(_PARSERS[variable](first) == _PARSERS[variable](second))
+    return first == second
+
+
+def _format_export(variable: str, value: str) -> str:
+    shown_value = _("<su valor>") if may_hold_secret(variable, value) else clean(value)
+    return spell_export(variable, shown_value)
