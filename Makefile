@@ -11,7 +11,7 @@ PART ?=# only one share of the test files, such as 2/4
 GATE ?=# with 1, only the tests of tests/gate.txt
 UV ?= uv# the installer, fetched if it is missing; `make UV=` uses pip
 BIN := venv/bin
-# A worker takes whole files, so a module's fixtures are built once. tests/conftest.py orders the files.
+# A worker takes whole files, so a module's fixtures are built once. tests/support/session.py orders the files.
 # A crashed worker ends the run: with whole files, xdist can wait forever after it has replaced one.
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder --max-worker-restart=0
 SELECTION = $(if $(AREA),--area=$(AREA)) $(if $(SINCE),--since='$(SINCE)') $(if $(PART),--part=$(PART)) $(if $(filter-out 0,$(GATE)),--gate)
@@ -103,8 +103,10 @@ evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicacio
 	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' tests/acceptance/*.py)
 
 # Where orjson has no wheel, a plain `pip install -r` says so, instead of looking for a Rust compiler.
+# The first two lines of requirements.txt are advice for users, which uv would drop.
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
-	$(LOCK) --only-binary orjson -o requirements.txt pyproject.toml
+	advice=$$(head -n 2 requirements.txt) && $(LOCK) --only-binary orjson -o requirements.txt pyproject.toml && \
+		lock=$$(cat requirements.txt) && printf '%s\n' "$$advice" "$$lock" > requirements.txt
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
 		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \

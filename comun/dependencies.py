@@ -4,9 +4,11 @@ import re
 import sys
 from functools import lru_cache
 from importlib import metadata
+from pathlib import Path
 
 from comun.i18n.language import _, use_session_language
-from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, install_command
+from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, VENV, VENV_PYTHON, install_command
+from comun.requirements_file import has_added_entries
 
 UNAVAILABLE = 69  # exit code, as in `experimento.exits`
 
@@ -16,15 +18,24 @@ def require() -> None:
     stale = find_stale_packages()
     if not stale:
         return
-    pip_arguments = stale.values() if IS_INSTALLED else ("-r", str(ROOT / "requirements.txt"))
+    lock = ROOT / "requirements.txt"
+    can_use_lock = not IS_INSTALLED and not has_added_entries(lock)  # pip refuses a lock with a user's lines
+    pip_arguments = ("-r", str(lock)) if can_use_lock else stale.values()
     with use_session_language():
         text = _(
             "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",
             packages=", ".join(stale),
             remedy=install_command(*pip_arguments),
         )
+        if _has_unused_venv():
+            text += "\n" + _("O use el Python del proyecto, que no es este: {python}", python=VENV_PYTHON)
     sys.stderr.write(text + "\n")
     sys.exit(UNAVAILABLE)
+
+
+def _has_unused_venv() -> bool:
+    """Return whether the checkout has a `venv/`, but another Python runs, as an editor may choose."""
+    return not IS_INSTALLED and VENV_PYTHON.exists() and Path(sys.prefix).resolve() != VENV.resolve()
 
 
 @lru_cache
@@ -34,14 +45,15 @@ def find_stale_packages() -> "dict[str, str]":
     Requirements with a marker are skipped: they are extras, or optional on some platform.
     """
     stale = {}
-    for requirement in _read_requirements():
+    for requirement in read_requirements():
         parts = re.fullmatch(r"([\w.-]+)[^;]*>=([\d.]+)[^;]*", requirement)
         if parts and _read_installed_version(parts[1]) < _parse_release(parts[2]):
             stale[parts[1]] = requirement
     return stale
 
 
-def _read_requirements() -> "list[str]":
+def read_requirements() -> "list[str]":
+    """Return the requirements that the suite declares, with their bounds and markers."""
     if IS_INSTALLED:
         return metadata.requires(DISTRIBUTION) or []
     import tomllib  # noqa: PLC0415 an old Python imports this module before it is refused

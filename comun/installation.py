@@ -3,6 +3,7 @@
 Needs only the standard library and runs on old Pythons, because it is used before the dependencies are checked.
 """
 
+import os
 import shutil
 import sys
 from importlib.util import find_spec
@@ -16,6 +17,8 @@ MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language`
 ROOT = Path(__file__).resolve().parent.parent  # the code: a checkout, or site-packages
 IS_INSTALLED = any(ROOT.glob(DISTRIBUTION.replace("-", "_") + "-*.dist-info"))
 WORK_DIR = Path.cwd() if IS_INSTALLED else ROOT  # holds var/ and runs/; the working directory of child processes
+VENV = ROOT / "venv"  # the environment that `make run` creates in a checkout
+VENV_PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 
 
 def python_command(module: str, *arguments: str) -> "tuple[str, ...]":

@@ -18,15 +18,18 @@ from pathlib import Path
 
 from comun.i18n import language
 from comun.i18n.language import _
-from comun.installation import ROOT
+from comun.installation import ROOT, VENV, VENV_PYTHON
+from comun.requirements_file import has_added_entries, split_requirements
+from comun.secrets import mask
 from experimento.pythons import Python, explain_unsupported, find_pythons, inspect_python
 
-VENV = ROOT / "venv"
-PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
+PYTHON = VENV_PYTHON
 LOCK = "requirements.txt"
-PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-user", "--require-hashes")
+COMMON_PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-user")
+PIP_OPTIONS = (*COMMON_PIP_OPTIONS, "--require-hashes")
 WHEELS_ONLY = "--only-binary=:all:"
 INSTALLERS = {"pip", "setuptools", "uv", "wheel"}
+SHOWN_ENTRIES = 5  # of those that are installed without a hash; `pip freeze` writes seventy
 
 
 class InstallationError(Exception):
@@ -57,7 +60,13 @@ def prepare_venv(lock: str = LOCK, uv: str = "uv", command: Sequence[str] = ()) 
         _create_with_first_usable(find_pythons(), lock, uv)
     if not _run(str(PYTHON), "-m", "experimento.environment"):  # links the checkout
         raise InstallationError(_("No se pudo crear venv/; la causa está en las líneas de arriba."))
+    _install_added_entries(lock, uv)
     _locate_stamp(lock).touch()
+
+
+def has_pending_entries() -> bool:
+    """Return whether a user has added lines to `requirements.txt` that `venv/` may lack."""
+    return PYTHON.exists() and has_added_entries(ROOT / LOCK) and not _is_installed(LOCK)
 
 
 def is_venv_unfinished() -> bool:
@@ -170,20 +179,27 @@ def _remove_venv_on_failure() -> Iterator[None]:
 
 
 def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> None:
-    """Install with uv, or with pip if that fails. Neither writes bytecode: most of scipy is never imported."""
+    """Install the lines that have hashes: with uv, or with pip if that fails.
+
+    Neither writes bytecode: most of scipy is never imported.
+    """
+    parts = split_requirements(ROOT / lock)
+    if parts.added_entries and not parts.constraints:  # `pip freeze` has replaced them all
+        return
+    locked_file = _write_part("locked", lock, parts.locked) if parts.added_entries else lock
     if uv:
         print(_("Instalando {lock} en venv/ con {installer}…", lock=lock, installer="uv"), flush=True)
         options = [WHEELS_ONLY] if python.has_pip else []  # compiling is left to pip, where there is one
-        if _run(str(PYTHON), "tools/install_with_uv.py", lock, uv, *options):
+        if _run(str(PYTHON), "tools/install_with_uv.py", locked_file, uv, *options):
             return
         print(_("No se pudo con uv."), end=" ")
 
     print(_("Instalando {lock} en venv/ con {installer}…", lock=lock, installer="pip"), flush=True)
-    pip = [str(PYTHON), "-m", "pip", "install", *PIP_OPTIONS, "-r", lock]
+    pip = [str(PYTHON), "-m", "pip", "install", *PIP_OPTIONS, "-r", locked_file]
     has_installed, errors = _run_and_read_errors(*pip, WHEELS_ONLY)
     if has_installed:
         return
-    package = _find_missing_wheel(errors, lock)
+    package = _find_missing_wheel(errors, locked_file)
     if not package:
         raise InstallationError(_("No se pudo instalar {lock}; la causa está en las líneas de arriba.", lock=lock))
 
@@ -198,6 +214,43 @@ def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> N
             "con glibc y en Windows x64. También puede usar: docker compose up"
         )
         raise MissingWheel(f"{problem} {remedy}")
+
+
+def _install_added_entries(lock: str, uv: str) -> None:
+    """Install the lines without a hash. They cannot change a locked version, nor leave one that the suite refuses."""
+    parts = split_requirements(ROOT / lock)
+    if not parts.added_entries:
+        return
+    text = _("Instalando sin verificar las líneas de {lock} que no tienen hash: {entries}…")
+    print(text.format(lock=lock, entries=mask(", ".join(parts.added_entries[:SHOWN_ENTRIES]))), flush=True)
+
+    python = inspect_python(str(PYTHON))
+    installer = [str(PYTHON), "-m", "pip", "install", *COMMON_PIP_OPTIONS]
+    if python and not python.has_pip and shutil.which(uv):
+        installer = [uv, "pip", "install", "--quiet", "--python", str(PYTHON)]
+    files = ["-r", _write_part("unverified", lock, parts.unverified)]
+    files += ["-c", _write_part("constraints", lock, parts.constraints)]
+    # The `pip freeze` of another environment may lack the suite's packages, or pin an old Celery.
+    files += ["-r", _write_part("declared", lock, _read_declared_requirements())]
+    if not _run(*installer, *files):
+        text = _(
+            "No se pudieron instalar esas líneas; la causa está arriba. Corríjalas, o restaure el archivo con "
+            "«git checkout {lock}» y añada al final solo los nombres de sus paquetes."
+        )
+        raise InstallationError(text.format(lock=lock))
+
+
+def _read_declared_requirements() -> str:
+    """Return the requirements of `pyproject.toml`, one to a line. This Python may be too old to read TOML."""
+    program = "from comun.dependencies import read_requirements; print(*read_requirements(), sep='\\n')"
+    return subprocess.run([PYTHON, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False).stdout
+
+
+def _write_part(name: str, lock: str, text: str) -> str:
+    """Write a part of a lock file into `venv/`, and return its path from the root."""
+    path = VENV / f"{name}-{Path(lock).name}"
+    path.write_text(text, "utf-8")
+    return str(path.relative_to(ROOT))
 
 
 def _find_missing_wheel(pip_errors: str, lock: str) -> str | None:

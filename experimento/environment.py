@@ -20,8 +20,8 @@ from comun import dependencies
 from comun.dependencies import UNAVAILABLE
 from comun.i18n import language
 from comun.i18n.language import _
-from comun.installation import IS_INSTALLED, ROOT
-from experimento.bootstrap import PYTHON, VENV, InstallationError, is_venv_unfinished, prepare_venv
+from comun.installation import IS_INSTALLED, ROOT, VENV
+from experimento.bootstrap import PYTHON, InstallationError, has_pending_entries, is_venv_unfinished, prepare_venv
 from experimento.pythons import OLDEST, explain_unsupported, inspect_python
 
 NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
@@ -45,13 +45,16 @@ def enter(make: bool = False) -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback on Ctrl-C during imports; `run` undoes this
     _open_streams()
     language.start(sys.argv)
-    if IS_INSTALLED or Path(sys.prefix) == VENV or _is_usable():
+    is_other_environment = IS_INSTALLED or (Path(sys.prefix) != VENV and _is_usable())
+    if make and sys.argv[1:2] == ["up"] and not is_other_environment and has_pending_entries():
+        _prepare_venv()  # as `make run` would; Windows has no make
+    if is_other_environment or Path(sys.prefix) == VENV:
         if sys.version_info < OLDEST or dependencies.find_stale_packages():
             _refuse_unsupported_python()  # there, the advice to reinstall would not work
         dependencies.require()
         return
     if make and is_venv_unfinished():
-        _create_venv()
+        _prepare_venv()
     if not PYTHON.exists():
         _abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
     spec = sys.modules["__main__"].__spec__  # set when run as `python -m package`
@@ -97,7 +100,7 @@ def _refuse_unsupported_python() -> None:
         _abort(obstacle)
 
 
-def _create_venv() -> None:
+def _prepare_venv() -> None:
     try:
         with redirect_stdout(sys.stderr):  # the command's own output may be JSON
             prepare_venv()

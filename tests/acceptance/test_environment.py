@@ -14,6 +14,7 @@ from comun.config.settings import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
 FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "quoting.py", "dependencies.py", "secrets.py")
+FIRST_SHARED_MODULES += ("requirements_file.py",)
 FIRST_MODULES = ("bootstrap.py", "environment.py", "pythons.py")
 
 
@@ -89,7 +90,7 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
 
 
 def test_an_environment_that_could_not_be_made_is_not_left_half_done(project: Path) -> None:
-    (project / "requirements.txt").write_text("click\n")  # without its hash pip refuses it
+    (project / "requirements.txt").write_text(f"click --hash=sha256:{'0' * 64}\n")  # pip refuses it: no version
     done = bare(project, "-m", "experimento", "up")
     assert "No se pudo instalar requirements.txt" in done.stderr
     assert done.returncode == 69

@@ -38,7 +38,15 @@ def project(tmp_path: Path) -> Path:
     # The suite finds its root from installation.py, so that one is a copy.
     (tmp_path / "comun").mkdir()
     shutil.copy(ROOT / "comun" / "installation.py", tmp_path / "comun")
-    for name in ("__init__.py", "aliases.py", "aliases.txt", "quoting.py", "secrets.py", "i18n"):
+    for name in (
+        "__init__.py",
+        "aliases.py",
+        "aliases.txt",
+        "quoting.py",
+        "requirements_file.py",
+        "secrets.py",
+        "i18n",
+    ):
         (tmp_path / "comun" / name).symlink_to(ROOT / "comun" / name)
     (tmp_path / "bin").mkdir()  # all of PATH, which hides the machine's Pythons
     for name in ("make", "rm", "mkdir", "cp"):

@@ -17,19 +17,23 @@ pytestmark = pytest.mark.extended
 CLOSED_INDEX = "http://127.0.0.1:1/simple"
 
 
-def publish_wheel(index, name, path, content):
+def publish_wheel(index, name, path, content, version="1.0", *, requirement=""):
     """Put a wheel with one executable file in the index, and return its entry for a lock file."""
-    wheel = index / name / f"{name}-1.0-py3-none-any.whl"
-    wheel.parent.mkdir(parents=True)
+    wheel = index / name / f"{name}-{version}-py3-none-any.whl"
+    wheel.parent.mkdir(parents=True, exist_ok=True)
     member = zipfile.ZipInfo(path)
     member.external_attr = 0o100755 << 16
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    if requirement:
+        metadata += f"Requires-Dist: {requirement}\n"
     with zipfile.ZipFile(wheel, "w") as archive:
         archive.writestr(member, content)
-        archive.writestr(f"{name}-1.0.dist-info/METADATA", f"Metadata-Version: 2.1\nName: {name}\nVersion: 1.0\n")
-        archive.writestr(f"{name}-1.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
-        archive.writestr(f"{name}-1.0.dist-info/RECORD", "")
-    (wheel.parent / "index.html").write_text(f'<!DOCTYPE html><a href="{wheel.name}">{wheel.name}</a>')
-    return f"{name}==1.0 \\\n    --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n"
+        archive.writestr(f"{name}-{version}.dist-info/METADATA", metadata)
+        archive.writestr(f"{name}-{version}.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n")
+        archive.writestr(f"{name}-{version}.dist-info/RECORD", "")
+    links = "".join(f'<a href="{file.name}">{file.name}</a>' for file in wheel.parent.glob("*.whl"))
+    (wheel.parent / "index.html").write_text(f"<!DOCTYPE html>{links}")
+    return f"{name}=={version} \\\n    --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n"
 
 
 @pytest.fixture

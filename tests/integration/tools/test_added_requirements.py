@@ -1,0 +1,115 @@
+"""A user's lines in `requirements.txt`, with the real pip, on a local index that is the only source of its packages."""
+
+import shutil
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pip
+import pytest
+
+from comun.installation import DISTRIBUTION, ROOT
+from tests.integration.tools.test_install_with_uv import publish_wheel
+
+pytestmark = pytest.mark.extended
+ENTER = "from experimento import environment\nenvironment.enter(make=True)\nimport breaker\n"
+
+
+@pytest.fixture
+def project(tmp_path):
+    """A checkout that locks `parcel` 1.0. Its index also has `parcel` 2.0, and `breaker`, which needs any `parcel`."""
+    for name in ("bootstrap.py", "environment.py", "pythons.py"):
+        (tmp_path / "experimento").mkdir(exist_ok=True)
+        shutil.copy(ROOT / "experimento" / name, tmp_path / "experimento")
+    (tmp_path / "experimento/__main__.py").write_text(ENTER)
+    shutil.copytree(ROOT / "comun", tmp_path / "comun")
+    for name in ("celery_accounting", "tools"):
+        (tmp_path / name).symlink_to(ROOT / name)
+    (tmp_path / "pyproject.toml").write_text(f'[project]\nname = "{DISTRIBUTION}"\ndependencies = ["parcel>=1.0,<3"]\n')
+    index = tmp_path / "index"
+    (tmp_path / "requirements.txt").write_text(publish_wheel(index, "parcel", "parcel.py", "") + "    # via suite\n")
+    for version in ("0.5", "2.0"):
+        publish_wheel(index, "parcel", "parcel.py", "", version)
+    publish_wheel(index, "breaker", "breaker.py", "", requirement="parcel")
+    venv.create(tmp_path / "venv", symlinks=True)
+    (site_packages,) = tmp_path.glob("venv/lib/*/site-packages")
+    (site_packages / "pip").symlink_to(Path(pip.__file__).parent)  # ensurepip would take seconds
+    return tmp_path
+
+
+def run_python(project, *words):
+    environment = {"PATH": "", "HOME": str(project), "PIP_CONFIG_FILE": "/dev/null"}
+    environment["PIP_INDEX_URL"] = (project / "index").as_uri()
+    argv = [sys._base_executable, "-S", *words]
+    return subprocess.run(argv, cwd=project, env=environment, capture_output=True, text=True, check=False)
+
+
+def install(project, added=b""):
+    with (project / "requirements.txt").open("ab") as file:
+        file.write(added)
+    return run_python(project, "-m", "experimento.bootstrap", "requirements.txt", "--uv=")
+
+
+def list_installed(project):
+    return sorted(record.stem for record in project.glob("venv/lib/*/site-packages/*.dist-info"))
+
+
+@pytest.mark.parametrize(
+    "added",
+    [
+        b"breaker",
+        b"breaker>=1  # my tactic\r\nparcel\r\n",
+        "breaker\r\n".encode("utf-16-le"),  # PowerShell's `echo breaker >> requirements.txt`
+        b"-r more.txt\n",
+    ],
+)
+def test_an_added_line_is_installed_as_unverified_and_keeps_the_locked_versions(project, added):
+    (project / "more.txt").write_text("breaker\n")
+    result = install(project, added)
+    assert list_installed(project) == ["breaker-1.0", "parcel-1.0"], result.stderr
+    assert "sin verificar" in result.stdout
+    assert install(project).stdout == ""  # nothing is left to do
+
+
+def test_the_shipped_kind_of_file_is_installed_without_a_word_about_verification(project):
+    assert "sin verificar" not in install(project).stdout
+    assert list_installed(project) == ["parcel-1.0"]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
+def test_the_output_of_pip_freeze_is_installed(project, encoding):
+    (project / "requirements.txt").write_text("breaker==1.0\r\nparcel==1.0\r\n", encoding)
+    result = install(project)
+    assert list_installed(project) == ["breaker-1.0", "parcel-1.0"], result.stderr
+
+
+def test_a_frozen_version_that_the_suite_refuses_replaces_nothing(project):
+    install(project)
+    (project / "requirements.txt").write_text("parcel==0.5\n")
+    assert "git checkout requirements.txt" in install(project).stderr
+    assert list_installed(project) == ["parcel-1.0"]
+
+
+@pytest.mark.parametrize("added", [b"braker\n", b"parcel==2.0\n"])
+def test_a_line_that_cannot_be_installed_fails_each_time_and_keeps_the_locked_packages(project, added):
+    for result in (install(project, added), install(project)):
+        assert result.returncode == 1
+        assert "No se pudieron instalar esas líneas" in result.stderr
+    assert list_installed(project) == ["parcel-1.0"]
+
+
+def test_an_added_line_does_not_turn_off_the_check_of_the_hashes(project):
+    with (project / "index/parcel/parcel-1.0-py3-none-any.whl").open("ab") as wheel:
+        wheel.write(b"\0")
+    assert "DO NOT MATCH THE HASHES" in install(project, b"breaker\n").stderr
+    assert list_installed(project) == []
+
+
+def test_up_installs_an_added_line_without_make_and_other_commands_install_nothing(project):
+    install(project)
+    with (project / "requirements.txt").open("a") as file:
+        file.write("breaker\n")
+    assert "No module named 'breaker'" in run_python(project, "-m", "experimento", "status").stderr
+    result = run_python(project, "-m", "experimento", "--lang", "en", "up")
+    assert result.returncode == 0, result.stderr
