@@ -43,6 +43,8 @@ KINDS = (
             *((ROOT / folder, "**/templates/*.html", "jinja2") for folder in _FOLDERS),
             (ROOT, "test_monitor.py", "python"),
             (ROOT, "locustfile.py", "python"),
+            (ROOT, "conftest.py", "python"),
+            (ROOT, "tests/conftest.py", "python"),
         ),
     ),
     Kind(

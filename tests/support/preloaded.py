@@ -50,7 +50,7 @@ def load(profile):
     import_module("tests.support.redis_version").cache_redis_version()
     import_module("celery.utils.imports").load_extension_class_names("celery.result_backends")
     gc.freeze()  # keeps the garbage collector from writing to shared pages
-    gc.set_threshold(20_000)  # as in tests/conftest.py; most forks end before they have much garbage
+    gc.set_threshold(20_000)  # as in tests/support/session.py; most forks end before they have much garbage
     gc.enable()
 
 

@@ -1,4 +1,4 @@
-"""Global test setup: Spanish messages, and a temporary directory that is removed after the session."""
+"""A pytest plugin with the set-up of every test: options, order, shared servers and a temporary directory."""
 
 import gc
 import os
@@ -15,16 +15,8 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
-import comun  # noqa: F401 registers the old import paths, whichever test file is imported first
 from tests.support import shared
 from tests.support.redis_version import cache_redis_version
-
-os.environ["LANGUAGE"] = "es"  # tests assert on Spanish messages, whatever the locale
-os.environ["EXPERIMENTO_COMMAND"] = "python -m experimento"  # in hints, wherever the interpreter is
-os.environ["BROKER_URL"] = "redis://127.0.0.1:1/0"  # another test may have a broker at the default URL
-os.environ["OPENBLAS_NUM_THREADS"] = "1"  # its idle threads spin in every process that imports numpy
-
-pytest_plugins = ["tests.support.cpu_times", "tests.support.selection", "tests.support.split_files"]
 
 TIERS = {"acceptance": 0, "integration": 1, "simulated": 2, "project": 3, "unit": 4}  # longest files first
 

@@ -3,7 +3,7 @@
 from contextlib import ExitStack, contextmanager
 from functools import cache
 
-SESSION = ExitStack()  # tests/conftest.py closes it after this worker's last test
+SESSION = ExitStack()  # tests/support/session.py closes it after this worker's last test
 _run_folders = []
 
 
