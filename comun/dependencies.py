@@ -27,15 +27,16 @@ def require() -> None:
             packages=", ".join(stale),
             remedy=install_command(*pip_arguments),
         )
-        if _has_unused_venv():
-            text += "\n" + _("O use el Python del proyecto, que no es este: {python}", python=VENV_PYTHON)
+        if not IS_INSTALLED and Path(sys.prefix).resolve() != VENV.resolve():  # an editor may choose any Python
+            text += "\n" + _advise_venv()
     sys.stderr.write(text + "\n")
     sys.exit(UNAVAILABLE)
 
 
-def _has_unused_venv() -> bool:
-    """Return whether the checkout has a `venv/`, but another Python runs, as an editor may choose."""
-    return not IS_INSTALLED and VENV_PYTHON.exists() and Path(sys.prefix).resolve() != VENV.resolve()
+def _advise_venv() -> str:
+    if VENV_PYTHON.exists():
+        return _("O use el Python del proyecto, que no es este: {python}", python=VENV_PYTHON)
+    return _("O deje que make run (o python -m experimento up) los instale en venv/ y arranque la suite.")
 
 
 @lru_cache

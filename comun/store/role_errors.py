@@ -157,6 +157,10 @@ def describe_errors(
 def _describe_cure(error: RoleError, *, is_supervised: bool) -> list[str]:
     if error.kind is ErrorKind.NOT_RELOADED:
         return [_("Corrija el archivo y guárdelo de nuevo.")]
+    if error.detail == "BdbQuit":  # the debugger found no keyboard
+        return [
+            _("Ese proceso no lee el teclado. Para depurarlo, use las seis terminales del README, con --pool=solo.")
+        ]
     if error.import_cure and is_supervised:
         restart = _("Después, reinicie el proceso con: python -m experimento restart {name}", name=error.role)
         return [error.import_cure.describe(), restart]

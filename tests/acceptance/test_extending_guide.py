@@ -91,7 +91,7 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         project.wait_for("Status - No disponible :(")
 
         reader.follow("Add a task with retry")
-        wait_until(lambda: "Hello, Ana, on attempt 3" in project.read("var/logs/platform.log"), 20)
+        project.wait_for("Hello, Ana, on attempt 3")
 
         assert re.search(r"auditor +│ listo", reader.follow("Add a fifth service"))
         wait_until(
@@ -133,5 +133,9 @@ def test_the_guide_works_as_written(tmp_path: Path) -> None:
         assert reader.follow("Add authentication").strip() == '{"hello":"Ana"}'
         statuses = [project.get(path).status_code for path in ("/status", "/hello/Ana", "/health/live")]
         assert statuses == [401, 401, 200]
-        # test_edited_roles.py has the cases of the first, and test_student_guides.py follows the second.
-        assert list(reader.sections) == ["When an edit fails", "Configuring the receptor"]
+        assert list(reader.sections) == [
+            "Add a package, a setting or a test",  # test_habits.py has the cases of these two
+            "Print, or stop at a breakpoint",
+            "When an edit fails",  # test_edited_roles.py
+            "Configuring the receptor",  # test_student_guides.py
+        ]

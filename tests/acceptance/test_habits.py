@@ -240,3 +240,18 @@ def test_pytest_refuses_the_load_script_and_names_its_command(run_plain_pytest):
     result = run_plain_pytest("test_monitor.py")
     assert result.returncode == pytest.ExitCode.USAGE_ERROR
     assert "python test_monitor.py" in result.stdout
+
+
+def test_a_breakpoint_under_up_names_the_way_that_works(project):
+    anchor = "        bus.send_task(Route.CALLCENTER_REQUEST"
+    insert_before(project, "plataforma_de_mensajes/tasks.py", anchor, "        breakpoint()")
+    project.up()
+    project.get("/status")
+    project.wait_for("use las seis terminales del README, con --pool=solo")
+
+    # With the worker of `up` paused, one that was started by hand gets the check.
+    psutil.Process(project.processes()["platform"].pid).suspend()
+    project.append("keyboard.txt", "p len(checks) > 0\ncontinue")
+    project.start("worker", "celery -A plataforma_de_mensajes.app.celery worker --pool=solo -Q platform < keyboard.txt")
+    project.get("/status")
+    project.wait_for("(Pdb) True", "worker")

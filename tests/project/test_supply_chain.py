@@ -27,6 +27,7 @@ CODE = (
     "experimento",
 )
 LOCKS = ("requirements", "requirements-dev")
+as_shipped = pytest.mark.extended  # in the gate, and not in `make test`, which must pass with a student's packages
 NEEDED_BY_HAND = {"locust"}  # the load of several machines; `locustfile.py` is for those who have it
 
 
@@ -74,6 +75,7 @@ def imported() -> set[str]:
 
 
 @pytest.mark.parametrize("name", LOCKS)
+@as_shipped
 def test_every_line_of_a_lock_is_one_version_with_its_hashes(name: str) -> None:
     text = re.sub(r"^ *#.*\n", "", (ROOT / f"{name}.txt").read_text(), flags=re.MULTILINE)
     entry = r"[\w.-]+(?:\[[\w,-]+\])?==\S+(?: ; [^\\\n]+)? \\\n(?: +--hash=sha256:[0-9a-f]{64}(?: \\)?\n)+"
@@ -81,12 +83,14 @@ def test_every_line_of_a_lock_is_one_version_with_its_hashes(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", LOCKS)
+@as_shipped
 def test_a_lock_holds_what_was_asked_for_in_that_version(name: str) -> None:
     pins = locked(name)
     assert [each for each in asked_for(name) if pins[canonicalize_name(each.name)] not in each.specifier] == []
 
 
 @pytest.mark.parametrize("name", LOCKS)
+@as_shipped
 def test_a_lock_names_every_extra_that_its_packages_ask_for(name: str) -> None:
     """Without it pip 23 looks for the newest `package[extra]`, which is no longer the locked one after a release."""
     locked_extras = extras(name)
@@ -108,6 +112,7 @@ def test_the_locks_of_the_tests_pin_what_their_groups_ask_for():
             assert pins[canonicalize_name(requirement.name)] in requirement.specifier, name
 
 
+@as_shipped
 def test_what_runs_and_what_tests_have_the_same_versions() -> None:
     assert set(list_pins("requirements")) <= set(list_pins("requirements-dev"))
 
@@ -117,6 +122,7 @@ def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
     assert declared == f">=3.{pythons.OLDEST[1]},<3.{pythons.NEWEST[1] + 1}"
 
 
+@as_shipped
 def test_every_imported_distribution_is_declared() -> None:
     known, pins = packages_distributions(), {canonicalize_name(each.name) for each in asked_for("requirements")}
     names = imported() - NEEDED_BY_HAND - {"pydantic_core"}  # pydantic pins its own core
@@ -156,6 +162,7 @@ def bill():
     return sbom.bill()
 
 
+@as_shipped
 def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_always_the_same(bill) -> None:
     document = json.loads(bill)
     assert bill == sbom.bill()

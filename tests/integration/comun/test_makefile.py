@@ -24,6 +24,7 @@ from experimento import bootstrap; bootstrap.main()" "$@" ;;
   "-m pip"*) echo compiler >> installers; {compiler} ;;
 esac
 """
+LOCK = "aiohappyeyeballs==2.7.1 \\\n    --hash=sha256:00\ngranian==2.8.7 \\\n    --hash=sha256:00\n"
 NO_WHEEL = "echo ERROR: No matching distribution found for granian==2.8.7 >&2; exit 1"
 
 
@@ -31,8 +32,8 @@ NO_WHEEL = "echo ERROR: No matching distribution found for granian==2.8.7 >&2; e
 def project(tmp_path: Path) -> Path:
     if shutil.which("make") is None:
         missing("make is not installed")
-    for name in ("Makefile", "requirements.txt"):
-        shutil.copy(ROOT / name, tmp_path)
+    shutil.copy(ROOT / "Makefile", tmp_path)
+    (tmp_path / "requirements.txt").write_text(LOCK)  # the real one may have a student's packages
     for name in ("celery_accounting", "experimento", "tools"):
         (tmp_path / name).symlink_to(ROOT / name)
     # The suite finds its root from installation.py, so that one is a copy.
