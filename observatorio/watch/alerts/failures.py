@@ -3,6 +3,7 @@
 import http.client
 import re
 import smtplib
+import ssl
 import subprocess
 import traceback
 from collections.abc import Iterator, Sequence
@@ -32,6 +33,7 @@ _WAIT_FIELDS = {  # the path to a wait in a JSON body → its unit in seconds
 # Discord's webhook without a version, which means version 6, or with one below 8. It is known by its path, since
 # Discord has several hosts and people put relays before them.
 _OLD_DISCORD_PATH = re.compile(r"/api(/v[67])?/webhooks/\d{17,20}/")
+_UNKNOWN_ISSUER_CODES = (2, 18, 19, 20, 21)  # OpenSSL's X509_V_ERR_… for a self-signed or unknown issuer
 _RETRY_STATUSES = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.CONFLICT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS)
 
 
@@ -171,9 +173,24 @@ def describe(failure: Exception) -> str:
     if isinstance(failure, subprocess.CalledProcessError):
         return _("código de salida {code}", code=failure.returncode)
     for cause in _list_causes(failure):
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            return _describe_certificate_error(cause, is_http=cause is not failure)
         if isinstance(cause, OSError) and cause.errno:
             return f"{type(failure).__name__}: {reason(cause)}"
     return type(failure).__name__
+
+
+def _describe_certificate_error(error: ssl.SSLCertVerificationError, *, is_http: bool) -> str:
+    """Describe a server's certificate. requests, which wraps this error, reads another variable than smtplib does."""
+    problem = _("el certificado del servidor no es válido ({why})", why=error.verify_message.rstrip("."))
+    if error.verify_code not in _UNKNOWN_ISSUER_CODES:  # trust would not cure a wrong name or a past date
+        return problem
+    return _(
+        "{problem}; para confiar en él, ponga en {variable} un archivo PEM que lo contenga, junto con las demás "
+        "autoridades que necesite",
+        problem=problem,
+        variable="REQUESTS_CA_BUNDLE" if is_http else "SSL_CERT_FILE",
+    )
 
 
 def _is_missing_reply(error: BaseException) -> bool:

@@ -6,6 +6,7 @@ split message, and calls `mark_delivered` after it. What it requests and logs in
 
 import logging
 import smtplib
+import ssl
 import sys
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -172,8 +173,10 @@ def _list_concerned() -> list[Recipient]:
 def _note_plugin_record(record: logging.LogRecord) -> bool:
     """Note a warning, and the error that the plugin is handling. Drop the record: it can quote parts of the URL."""
     error = sys.exc_info()[1]
+    # requests' JSON error is a ValueError as well as an OSError, and is no failure to connect. A certificate's is.
+    is_about_content = isinstance(error, ValueError) and not isinstance(error, ssl.SSLError)
     for recipient in _list_concerned():
-        if isinstance(error, OSError) and not isinstance(error, ValueError):  # requests' JSON error is both
+        if isinstance(error, OSError) and not is_about_content:
             recipient.error = error
         if record.levelno >= logging.WARNING:
             recipient.warnings.append(record.getMessage())

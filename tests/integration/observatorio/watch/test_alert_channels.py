@@ -3,10 +3,11 @@
 import io
 import json
 import logging
+import re
 import socket
 import ssl
 import threading
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from email import message_from_bytes, policy
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -14,6 +15,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import trustme
 from aiosmtpd.controller import Controller
+from aiosmtpd.handlers import Sink
 from apprise.plugins.discord import NotifyDiscord
 from apprise.plugins.slack import NotifySlack
 from apprise.plugins.telegram import NotifyTelegram
@@ -26,6 +28,7 @@ from comun.log_lines import install_record_factory
 from experimento.cli import send_alert
 from experimento.exits import Exit
 from observatorio.watch.alerts.channels import FAILURES, channels, describe, read_retry_after
+from tests.support.tls import certificate
 
 DOWN = {
     "kind": "flip",
@@ -228,3 +231,28 @@ def test_a_rate_limit_that_names_no_wait_adds_none(server):
     with pytest.raises(FAILURES) as caught:
         only_channel(alert_urls=SERVICES["ntfy"].format(port=server.server_port))[1](DOWN)
     assert read_retry_after(caught.value, 0) == 0
+
+
+@pytest.mark.parametrize("way", ["starttls", "ssl", "https"])
+def test_a_self_signed_certificate_is_named_with_a_variable_that_makes_it_trusted(way, tmp_path, monkeypatch):
+    made, key = certificate(tmp_path)
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.load_cert_chain(made, key)
+    monkeypatch.setenv("no_proxy", "127.0.0.1")
+    with ExitStack() as stack:
+        if way == "https":
+            port = stack.enter_context(serving(context)).server_port
+            settings = Settings(alert_webhook=f"https://127.0.0.1:{port}/")
+        else:
+            port = free_port()
+            tls = {"ssl_context" if way == "ssl" else "tls_context": context}
+            relay = Controller(Sink(), "127.0.0.1", port, ready_timeout=60, **tls)
+            relay.start()
+            stack.callback(relay.stop)
+            settings = Settings(alert_urls=f"mailtos://127.0.0.1:{port}?from=a@example.com&to=b@example.com&mode={way}")
+        (send,) = channels(settings).values()
+        with pytest.raises(FAILURES) as failure:
+            send(DOWN)
+        advice = re.search(r"certificado del servidor .*self.signed.* ponga en (\w+)", describe(failure.value))
+        monkeypatch.setenv(advice[1], str(made))
+        send(DOWN)
