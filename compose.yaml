@@ -86,14 +86,14 @@ services:
 
   prometheus:
     profiles: [metrics]
-    image: prom/prometheus:v3.5.0
+    image: prom/prometheus:v3.13.5 # the long-term series, supported until July 2027
     command: [--config.file=/suite/compose.yml, --storage.tsdb.path=/prometheus]
     volumes: ["./deploy/prometheus:/suite:ro", "prometheus:/prometheus"]
     restart: unless-stopped
 
   grafana:
     profiles: [metrics]
-    image: grafana/grafana:12.1.0
+    image: grafana/grafana:13.4.1 # supported until March 2028
     environment: {GF_AUTH_ANONYMOUS_ENABLED: "true"}
     ports: ["127.0.0.1:3000:3000"]
     volumes:

@@ -91,16 +91,25 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Llegan mensajes que ningún trabajador entiende"
-      - alert: SuiteReceptorDown
-        expr: suite_receptor_available == 0
-        for: 1m
-        labels: {severity: ticket}
-        annotations:
-          summary: "El receptor de call center dice que no está disponible"
 
-  # The named targets. The call center, `default`, has SuiteReceptorDown.
+  # The call center, `default`, and the named targets.
   - name: suite-targets
     rules:
+      # A suite that is stopped, or has lost its broker, reports no state. That is no recovery, so each of the two rules
+      # after this one keeps its own last result for as long as it lasts.
+      - record: suite:blind
+        expr: count(up{job="suite"} == 0 or suite_broker_up == 0 or absent(suite_target_incidents_total))
+      - record: suite:receptor_down
+        expr: >-
+          suite_receptor_available == 0
+          or (suite:receptor_down unless suite_receptor_available and on () suite:blind)
+      # A real failure after a warning has another cause, and so is a second alert.
+      - record: suite:target_down:start_timestamp_seconds
+        expr: >-
+          (max by (target, cause) (
+            suite_target_incident_start_timestamp_seconds{target!="default"} or suite_target_escalation_timestamp_seconds
+          ) unless on (target) suite_target_maintenance_end_timestamp_seconds)
+          or (suite:target_down:start_timestamp_seconds unless on (target) suite_target_incidents_total and on () suite:blind)
       - record: suite:target_bad:ratio_rate5m
         expr: >-
           sum by (target) (rate(suite_target_checks_total{status="unavailable"}[5m]))
@@ -112,9 +121,15 @@ groups:
       - record: suite:target_allowed:ratio
         expr: 1 - min by (target) (last_over_time(suite_target_objective_ratio{target!="default"}[1h]))
 
+      - alert: SuiteReceptorDown
+        expr: suite:receptor_down
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "El receptor de call center dice que no está disponible"
       # No `for`: the monitor has already applied the target's threshold.
       - alert: SuiteTargetDown
-        expr: max by (target, cause) (suite_target_incident_start_timestamp_seconds{target!="default"})
+        expr: suite:target_down:start_timestamp_seconds
         labels: {severity: page}
         annotations:
           summary: "El destino «{{ $labels.target }}» no está disponible ({{ $labels.cause }})"
@@ -122,6 +137,7 @@ groups:
         expr: >-
           suite:target_bad:ratio_rate1h > 14.4 * suite:target_allowed:ratio
           and suite:target_bad:ratio_rate5m > 14.4 * suite:target_allowed:ratio
+          unless on (target) suite_target_maintenance_end_timestamp_seconds
         labels: {severity: ticket}
         annotations:
           summary: "El destino «{{ $labels.target }}» falla mucho más de lo que su objetivo permite"

@@ -227,3 +227,138 @@ tests:
       - eval_time: 5m
         alertname: SuiteAlertChannelFailing
         exp_alerts: []
+
+  - name: a stop of two hours resolves no outage, and what recovered or was removed meanwhile resolves after it
+    interval: 1m
+    input_series:
+      - series: 'up{job="suite"}'
+        values: "1x4 0x119 1x10"
+      - series: 'suite_receptor_available'
+        values: "0x4 stale _x119 1x10"
+      - series: 'suite_target_incidents_total{target="api"}'
+        values: "1x4 stale _x119 1x10"
+      - series: 'suite_target_incidents_total{target="db"}'
+        values: "1x4 stale _x119 1x10"
+      - series: 'suite_target_incidents_total{target="old"}'
+        values: "1x4 stale"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="api",cause="status"}'
+        values: "60x4 stale _x119 60x10"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="db",cause="refused"}'
+        values: "60x4 stale"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="old",cause="dns"}'
+        values: "60x4 stale"
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+          - exp_labels: {severity: page, target: db, cause: refused}
+            exp_annotations:
+              summary: "El destino «db» no está disponible (refused)"
+          - exp_labels: {severity: page, target: old, cause: dns}
+            exp_annotations:
+              summary: "El destino «old» no está disponible (dns)"
+      - eval_time: 124m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+          - exp_labels: {severity: page, target: db, cause: refused}
+            exp_annotations:
+              summary: "El destino «db» no está disponible (refused)"
+          - exp_labels: {severity: page, target: old, cause: dns}
+            exp_annotations:
+              summary: "El destino «old» no está disponible (dns)"
+      - eval_time: 124m
+        alertname: SuiteReceptorDown
+        exp_alerts:
+          - exp_labels: {severity: ticket}
+            exp_annotations:
+              summary: "El receptor de call center dice que no está disponible"
+      - eval_time: 126m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+      - eval_time: 126m
+        alertname: SuiteReceptorDown
+        exp_alerts: []
+
+  - name: one of two suites loses its broker, and only the other's outage can end
+    interval: 1m
+    input_series:
+      - series: 'suite_broker_up{instance="a"}'
+        values: "1x4 0x20"
+      - series: 'suite_broker_up{instance="b"}'
+        values: "1x25"
+      - series: 'suite_target_incidents_total{target="api"}'
+        values: "1x4 stale"
+      - series: 'suite_target_incidents_total{target="db"}'
+        values: "1x25"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="api",cause="status"}'
+        values: "60x4 stale"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="db",cause="refused"}'
+        values: "60x9 stale"
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+
+  - name: a maintenance silences an open outage, which pages again if it outlasts the window
+    interval: 1m
+    input_series:
+      - series: 'suite_target_incidents_total{target="api"}'
+        values: "1x20"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="api",cause="status"}'
+        values: "60x20"
+      - series: 'suite_target_maintenance_end_timestamp_seconds{target="api"}'
+        values: "_x5 600x4 stale"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+      - eval_time: 5m
+        alertname: SuiteTargetDown
+        exp_alerts: []
+      - eval_time: 11m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: api, cause: status}
+            exp_annotations:
+              summary: "El destino «api» no está disponible (status)"
+
+  - name: a real failure after a warning is a second alert
+    interval: 1m
+    input_series:
+      - series: 'suite_target_incidents_total{target="site"}'
+        values: "1x10"
+      - series: 'suite_target_incident_start_timestamp_seconds{target="site",cause="certificate"}'
+        values: "60x10"
+      - series: 'suite_target_escalation_timestamp_seconds{target="site",cause="refused"}'
+        values: "_x5 300x5"
+    alert_rule_test:
+      - eval_time: 4m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: site, cause: certificate}
+            exp_annotations:
+              summary: "El destino «site» no está disponible (certificate)"
+      - eval_time: 6m
+        alertname: SuiteTargetDown
+        exp_alerts:
+          - exp_labels: {severity: page, target: site, cause: certificate}
+            exp_annotations:
+              summary: "El destino «site» no está disponible (certificate)"
+          - exp_labels: {severity: page, target: site, cause: refused}
+            exp_annotations:
+              summary: "El destino «site» no está disponible (refused)"
