@@ -55,6 +55,10 @@ class Code(StrEnum):
         return member
 
 
+# The target still does its work, although it counts as down.
+WARNINGS = frozenset({Code.LATENCY, Code.CERTIFICATE, Code.BACKLOG, Code.WORKER_STALLED})
+
+
 class Obstacle(IntEnum):
     """Why a target is checked only in part. The values are stored and sent, so they never change.
 
@@ -134,6 +138,11 @@ class Cause:
 
 SIMULATED = Cause(Code.SIMULATED)
 UNRECORDED = Cause(Code.UNRECORDED)
+
+
+def is_warning(cause: Cause | None) -> bool:
+    """Return whether a target that is down for this cause still works, as a site whose certificate expires soon."""
+    return cause is not None and cause.code in WARNINGS
 
 
 def unpack(packed: str) -> Cause:

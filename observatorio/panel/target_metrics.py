@@ -6,6 +6,7 @@ from typing import Any
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from comun.causes import UNRECORDED
 from observatorio.counters.named import make_total_field
 from observatorio.counters.time_buckets import Count
 from observatorio.panel.target_rows import Entry
@@ -73,6 +74,13 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     yield _build_gauge(
         "suite_target_incident_start_timestamp_seconds", "First failure of an open incident.", starts, "cause"
     )
+    escalations = (
+        ([incident.target, (incident.escalation_cause or UNRECORDED).code], incident.escalated)
+        for _target, state in entries
+        if (incident := state.incident) and incident.is_open and incident.escalated is not None
+    )
+    text = "First real failure of an open incident that had been only a warning."
+    yield _build_gauge("suite_target_escalation_timestamp_seconds", text, escalations, "cause")
 
 
 def collect_details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> Iterator[Metric]:

@@ -56,6 +56,8 @@ class Incident:
     uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
     was_up: bool = True  # False if the target was down from its first answer
     removed: bool = False  # it ended because the target was no longer watched: `recovered` is only that moment
+    escalated: float | None = None  # the first real failure, if the target was down only for a warning until then
+    escalation_cause: Cause | None = None
 
     @property
     def is_open(self) -> bool:

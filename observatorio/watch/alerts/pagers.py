@@ -32,6 +32,8 @@ KEY_ATTRIBUTES = {  # Apprise's plugin → its attribute for the service's key o
 }
 _ALERT_APIS = {"NotifyJira": JIRA_API_LOOKUP, "NotifyOpsgenie": OPSGENIE_API_LOOKUP}  # addresses by region
 _ACTION_PATHS = {"close": "/close", "acknowledge": "/acknowledge", "note": "/notes", "delete": ""}
+_CLOSING_STATUSES = ("available", "removed")
+_ESCALATION = "/escalation"
 
 
 class Pager:
@@ -48,10 +50,10 @@ class Pager:
         if self._addresses:  # a second request with the same alias is a duplicate, and its responders are dropped
             plugin.batch_size = plugin.default_batch_size
 
-    def select_incident(self, alert: Mapping[str, Any]) -> None:
+    def select_incident(self, alert: Mapping[str, Any], suffix: str = "") -> None:
         """Give the plugin the key of an alert's incident. It is computed from the alert, so it outlasts a restart."""
         start = alert["since"] if alert["kind"] == "test" else alert.get("first_failure")
-        identity = json.dumps([alert.get("target", DEFAULT), start and f"{start:.6f}"])
+        identity = json.dumps([alert.get("target", DEFAULT), start and f"{start:.6f}"]) + suffix
         setattr(self._plugin, self._attribute, f"{self._prefix}-{hashlib.sha256(identity.encode()).hexdigest()[:24]}")
 
     def update_by_alias(self, notify_type: NotifyType, note: str, timeout: float) -> bool:
@@ -82,8 +84,18 @@ class Pager:
         return True
 
 
+def list_key_suffixes(alert: Mapping[str, Any]) -> list[str]:
+    """Return a suffix for each key that an alert opens or closes.
+
+    A service drops the repeats of a key. So a real failure after a warning gets a second key, and the end closes both.
+    """
+    if not alert.get("escalated"):
+        return [""]
+    return [_ESCALATION, ""] if alert["status"] in _CLOSING_STATUSES else [_ESCALATION]
+
+
 def list_steps(alert: Mapping[str, Any]) -> list[NotifyType]:
     """Return what to send to a pager: a failure opens the incident, and a success closes it. A test does both."""
     if alert["kind"] == "test":
         return [NotifyType.WARNING, NotifyType.SUCCESS]
-    return [NotifyType.SUCCESS if alert["status"] in ("available", "removed") else NotifyType.FAILURE]
+    return [NotifyType.SUCCESS if alert["status"] in _CLOSING_STATUSES else NotifyType.FAILURE]

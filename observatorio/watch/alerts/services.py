@@ -6,6 +6,7 @@ import re
 import smtplib
 import time
 from collections.abc import Callable, Collection, Mapping
+from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import unquote
@@ -27,9 +28,9 @@ from observatorio.watch.alerts.failures import (
     classify_status,
 )
 from observatorio.watch.alerts.logins import RenewalPolicy, forget_unencrypted_rooms, keep_login_between_retries
-from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
+from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_key_suffixes, list_steps
 from observatorio.watch.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
-from observatorio.watch.alerts.wording import build_message, describe_alert
+from observatorio.watch.alerts.wording import build_message, describe_alert, is_escalated_outage
 
 TIMEOUT = 60.0  # seconds for each recipient, in case a server outlasts Apprise's shorter limits on each read
 PAGER_TIMEOUT = 10.0  # seconds for a request that does not go through Apprise
@@ -141,13 +142,21 @@ class Service:
         *,
         checkpoint: Callable[[], None] | None,
     ) -> None:
+        send_message = partial(self._send_message, alert, receipts=receipts, resting=resting, checkpoint=checkpoint)
         if self._pager is None:
-            self._send_message(alert, _choose_type(alert), receipts, resting, timeout, checkpoint=checkpoint)
+            send_message(_choose_type(alert), timeout=timeout)
             return
-        self._pager.select_incident(alert)
-        for step in list_steps(alert):
-            if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
-                self._send_message(alert, step, receipts, resting, timeout, checkpoint=checkpoint)
+        failures = []
+        for suffix in list_key_suffixes(alert):
+            self._pager.select_incident(alert, suffix)
+            try:
+                for step in list_steps(alert):
+                    if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
+                        send_message(step, timeout=timeout, key_suffix=suffix)
+            except OSError as exc:  # a service may refuse to close a key that it never got; still close the other
+                failures.append(exc)
+        if failures:
+            raise failures[0]
 
     def _send_message(
         self,
@@ -158,12 +167,14 @@ class Service:
         timeout: float | None,
         *,
         checkpoint: Callable[[], None] | None,
+        key_suffix: str = "",
     ) -> None:
         """Try each recipient once. If a failure keeps the plugin from the rest, call it again without that one."""
         title, body = describe_alert(alert)
         failed: dict[str, Recipient] = {}
+        step = notify_type.value + key_suffix
         while True:
-            tracker = RecipientTracker(self._url, notify_type.value, receipts, {*resting, *failed}, checkpoint)
+            tracker = RecipientTracker(self._url, step, receipts, {*resting, *failed}, checkpoint)
             with tracker.following():
                 status = self._notify(title, body, notify_type, timeout or TIMEOUT * max(1, len(self._plugin)))
             self._uses_http |= tracker.has_used_http
@@ -273,4 +284,5 @@ def _choose_type(alert: Mapping[str, Any]) -> apprise.NotifyType:
         return apprise.NotifyType.INFO
     if alert["status"] == "available":
         return apprise.NotifyType.SUCCESS
-    return apprise.NotifyType.WARNING if alert["kind"] == "reminder" else apprise.NotifyType.FAILURE
+    is_repeat = alert["kind"] == "reminder" and not is_escalated_outage(alert)
+    return apprise.NotifyType.WARNING if is_repeat else apprise.NotifyType.FAILURE

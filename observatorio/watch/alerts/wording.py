@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from comun.causes import Cause, Code
+from comun.causes import WARNINGS, Cause, Code
 from comun.config.durations import spoken
 from comun.config.settings import get_user_environment
 from comun.config.targets import DEFAULT
@@ -72,7 +72,16 @@ def build_title(alert: Mapping[str, Any]) -> str:
         return _("Recuperado: {name}", name=name)
     if alert["kind"] == "removed":
         return _("Ya no se vigila: {name}", name=name)
+    if is_escalated_outage(alert):
+        return _("Caído, y ya no es solo un aviso: {name}", name=name)
     return _("Sigue caído: {name}", name=name) if alert["kind"] == "reminder" else _("Caído: {name}", name=name)
+
+
+def is_escalated_outage(alert: Mapping[str, Any]) -> bool:
+    """Return whether a reminder reports a real failure of a target that had been down only for a warning."""
+    if alert["kind"] != "reminder" or not alert.get("escalated"):
+        return False
+    return not alert["cause"] or alert["cause"]["code"] not in WARNINGS
 
 
 def _build_body(alert: Mapping[str, Any]) -> str:
@@ -81,6 +90,7 @@ def _build_body(alert: Mapping[str, Any]) -> str:
     is_up = alert["status"] == "available"
     times = {_("Primer fallo"): alert.get("first_failure") or (None if is_up else alert["since"])}
     times |= {_("Recuperado"): alert["since"]} if is_up else {_("Detectado"): alert.get("detected")}
+    times |= {_("Fallo real"): alert.get("escalated")}
     duration = alert.get("duration")
     rows = {
         _("Dirección"): alert.get("address"),

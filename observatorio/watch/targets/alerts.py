@@ -35,6 +35,7 @@ class Alert(TypedDict):
     cause: NotRequired[CauseJson | None]  # on recovery, that of the incident that ends
     first_failure: NotRequired[float | None]  # of the incident
     detected: NotRequired[float | None]  # when the monitor decided on `status`
+    escalated: NotRequired[float]  # the incident's first real failure, if it had been only a warning
     address: NotRequired[str | None]  # without secrets
     duration: NotRequired[float | None]  # of the incident that ends
     resolved: NotRequired[bool]  # whether it closes the earlier alerts of its target
@@ -119,7 +120,7 @@ def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | Non
     else:
         text = build_flip_event(flip)["text"]
     cause = incident.cause if incident and is_up else flip.cause
-    return {
+    alert: Alert = {
         "kind": "flip",
         "status": flip.after.name.lower(),
         "since": flip.at / 1e6,
@@ -129,6 +130,7 @@ def build_flip_alert(flip: Flip, target: str = DEFAULT, incident: Incident | Non
         "first_failure": incident.first_failure if incident else None,
         "detected": (incident.closed if is_up else incident.detected) if incident else None,
     }
+    return _add_escalation(alert, incident) if is_up else alert
 
 
 def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
@@ -140,7 +142,7 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     else:
         values = {"target": target, "status": _(status.text), "time": format_local_time(receptor.since / 1e6)}
         text = _("El destino «{target}» sigue en el estado «{status}» desde {time}", **values)
-    return {
+    alert: Alert = {
         "kind": "reminder",
         "status": status.name.lower(),
         "since": receptor.since / 1e6,
@@ -150,11 +152,19 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
         "first_failure": incident.first_failure if incident and incident.is_open else receptor.since / 1e6,
         "detected": incident.detected if incident else None,
     }
+    return _add_escalation(alert, incident if incident and incident.is_open else None)
+
+
+def build_escalation_alert(incident: Incident) -> Alert:
+    """Return the reminder that a target, which was down only for a warning, has really failed."""
+    since = round(incident.first_failure * 1e6)
+    state = TargetState(incident.status, since, cause=incident.escalation_cause, incident=incident)
+    return build_reminder(state, incident.target)
 
 
 def build_removal_alert(incident: Incident, now: float) -> Alert:
     """Return the alert that closes the incident of a target that has left the targets file."""
-    return {
+    alert: Alert = {
         "kind": "removed",
         "status": "removed",
         "since": now,
@@ -166,6 +176,13 @@ def build_removal_alert(incident: Incident, now: float) -> Alert:
         "first_failure": incident.first_failure,
         "detected": now,
     }
+    return _add_escalation(alert, incident)
+
+
+def _add_escalation(alert: Alert, incident: Incident | None) -> Alert:
+    if incident is None or incident.escalated is None:
+        return alert
+    return {**alert, "escalated": incident.escalated}
 
 
 def complete_alert(alert: Alert, address: str | None) -> Alert:

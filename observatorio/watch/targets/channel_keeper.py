@@ -78,7 +78,7 @@ class ChannelKeeper:
     def _list_missed_alerts(
         self, channel: str, states: States, targets: Mapping[str, WatchedTarget], told_until: float | None
     ) -> list[Alert]:
-        """Return the opening alert of each open incident that a channel neither got nor is about to get."""
+        """Return each open incident's opening alert and escalation, if a channel neither got nor is about to get it."""
         undelivered = journal.Journal(self._client).list_undelivered(channel)
         pending = {(alert.get("target"), alert.get("first_failure")) for alert in undelivered}
         missed = []
@@ -91,6 +91,8 @@ class ChannelKeeper:
                 missed.append(
                     alerts.complete_alert(alerts.build_flip_alert(flip, target.name, incident), target.address)
                 )
+            if incident.escalated is not None:  # its alert's time is not kept, and a copy is better than a loss
+                missed.append(alerts.complete_alert(alerts.build_escalation_alert(incident), target.address))
         return missed
 
 

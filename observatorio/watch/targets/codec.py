@@ -80,9 +80,10 @@ def _parse_failure(value: int) -> Status:
 
 
 _STATE: dict[str, Callable[[Any], object]] = {
-    **dict.fromkeys(("since", "against_since", "checked", "failed"), _parse_microseconds),
+    **dict.fromkeys(("since", "against_since", "checked", "failed", "real_failures_since"), _parse_microseconds),
     **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _parse_count),
-    **dict.fromkeys(("queue_length", "queue_wait", "queue_obstacle"), _parse_count),
+    **dict.fromkeys(("queue_length", "queue_wait", "queue_obstacle", "working", "real_failures"), _parse_count),
+    "was_only_warned": _parse_flag,
     **dict.fromkeys(("last", "overdue"), _parse_id),
     "said": entries.parse_time,
     "outcomes": _parse_outcomes,
@@ -91,10 +92,11 @@ _STATE: dict[str, Callable[[Any], object]] = {
 }
 _INCIDENT: dict[str, Callable[[Any], object]] = {
     **dict.fromkeys(
-        ("first_failure", "detected", "recovered", "closed", "unobserved", "uptime_before"), entries.parse_time
+        ("first_failure", "detected", "recovered", "closed", "unobserved", "uptime_before", "escalated"),
+        entries.parse_time,
     ),
     "target": entries.parse_text,
     "status": _parse_failure,
     **dict.fromkeys(("was_up", "removed"), _parse_flag),
-    "cause": causes.unpack,
+    **dict.fromkeys(("cause", "escalation_cause"), causes.unpack),
 }

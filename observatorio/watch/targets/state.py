@@ -2,6 +2,9 @@
 
 A single answer never changes a known state. A state change ("flip") takes `failures` consecutive failures to go down
 and `successes` consecutive successes to recover.
+
+A target that is down only for a warning, such as an expiring certificate, can still really fail. That is an
+*escalation*: it takes `failures` consecutive real failures, and changes no state.
 """
 
 from collections.abc import Callable, Iterable
@@ -9,7 +12,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple
 
-from comun.causes import Cause, Code
+from comun.causes import Cause, Code, is_warning
 from comun.checks import Check
 from comun.ids import requested_at
 from comun.messages import Status
@@ -44,6 +47,7 @@ class Flip(NamedTuple):
     after: Status
     cause: Cause | None = None
     unobserved: int = 0  # microseconds without answers during the state that ends
+    is_escalation: bool = False  # the target was down already, but only for a warning
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +74,10 @@ class TargetState:
     queue_length: int | None = None  # of a queue target, at the last answer
     queue_wait: int | None = None
     queue_obstacle: int | None = None  # an `Obstacle`
+    working: int = 0  # consecutive answers without a real failure, while it is down
+    was_only_warned: bool = False  # in this outage, it has been down for a warning alone
+    real_failures: int = 0  # consecutive ones since then
+    real_failures_since: int = 0
 
     @property
     def is_down(self) -> bool:
@@ -176,7 +184,45 @@ def apply_named_answers(
             continue
         state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause, streak_gap=longest_gap)
         flips += flip
+        state = _follow_warning(state, check, thresholds, has_flipped=bool(flip))
+        if state.real_failures >= thresholds.failures and not is_in_maintenance(check):
+            since = state.real_failures_since
+            flips.append(Flip(since, state.status, Status.UNAVAILABLE, check.cause, is_escalation=True))
     return state, flips
+
+
+def _follow_warning(state: TargetState, check: Check, thresholds: Thresholds, *, has_flipped: bool) -> TargetState:
+    """Count the real failures of a target that has been down only for a warning.
+
+    An outage begins with the warning, or comes to it: a server is restarted, but its certificate still expires soon.
+    """
+    if state.label != "down":
+        has_counts = state.working or state.was_only_warned
+        return replace(state, working=0, was_only_warned=False, real_failures=0) if has_counts else state
+
+    is_working = check.status is Status.AVAILABLE or is_warning(check.cause)
+    working = state.working + 1 if is_working else 0
+    has_settled = is_warning(check.cause) and (has_flipped or working >= thresholds.successes)
+    was_only_warned = state.was_only_warned or has_settled or _began_with_warning(state)
+    state = replace(state, working=working, was_only_warned=was_only_warned)
+    if is_working or not state.was_only_warned:
+        return replace(state, real_failures=0)
+    since = state.real_failures_since if state.real_failures else check.trail[-1]
+    return replace(state, real_failures=state.real_failures + 1, real_failures_since=since)
+
+
+def _began_with_warning(state: TargetState) -> bool:
+    """Return whether a warning opened the current outage's incident. An earlier release stored nothing else of it."""
+    incident = state.incident
+    return incident is not None and incident.first_failure == state.since / 1e6 and is_warning(incident.cause)
+
+
+def apply_escalation(state: TargetState, flip: Flip) -> TargetState:
+    """Note in the open incident that the target has really failed. Only the first time counts."""
+    incident = state.incident
+    if incident is None or not incident.is_open or incident.escalated is not None:
+        return state
+    return replace(state, incident=replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
 
 
 def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:

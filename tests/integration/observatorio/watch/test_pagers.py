@@ -18,7 +18,7 @@ from observatorio.watch.alerts.channels import FAILURES, channels, describe
 from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES
 from observatorio.watch.alerts.stoppage import Stoppage, build_alert
 from observatorio.watch.targets import alerts
-from observatorio.watch.targets.state import Flip, TargetState, apply_flip
+from observatorio.watch.targets.state import Flip, TargetState, apply_escalation, apply_flip
 from tests.support.inboxes import Sender
 
 UUID = "5b1c0000-0000-4000-8000-000000000000"
@@ -118,6 +118,25 @@ def test_each_incident_is_opened_once_and_closed_by_its_own_end(pager):
     deliver(pager, make_alerts("api", T + 60_000_000)[0])
     deliver(pager, api_up)  # repeated
     assert len(pager.open.keys() - {api}) == 1
+
+
+@pytest.mark.parametrize("end", ["recovery", "removal"])
+def test_a_real_failure_after_a_warning_pages_again_and_the_end_closes_both(pager, end):
+    warning = Flip(T, Status.AVAILABLE, Status.UNAVAILABLE, Cause(Code.CERTIFICATE))
+    failure = Flip(T + 5_000_000, Status.UNAVAILABLE, Status.UNAVAILABLE, Cause(Code.REFUSED), is_escalation=True)
+    up = Flip(T + 9_000_000, Status.UNAVAILABLE, Status.AVAILABLE)
+    state = apply_escalation(apply_flip(TargetState(Status.UNAVAILABLE, T), "site", warning, T / 1e6 + 1), failure)
+    for alert in (
+        alerts.build_flip_alert(warning, "site", state.incident),
+        alerts.build_escalation_alert(state.incident),
+        alerts.build_reminder(state, "site"),
+    ):
+        deliver(pager, alert)
+    assert ["rechazada" in json.dumps(body) for body in pager.open.values()] == [False, True]
+
+    recovery = alerts.build_flip_alert(up, "site", apply_flip(state, "site", up, T / 1e6 + 10).incident)
+    deliver(pager, recovery if end == "recovery" else alerts.build_removal_alert(state.incident, T / 1e6 + 10))
+    assert not pager.open
 
 
 def test_an_interruption_of_the_monitoring_is_one_incident(pager):

@@ -39,7 +39,7 @@ def samples(**values: object) -> list[Sample]:
 
 def target_samples() -> list[Sample]:
     """Return every sample that one target can have."""
-    incident = Incident("default", Status.UNAVAILABLE, 1.0)
+    incident = Incident("default", Status.UNAVAILABLE, 1.0, escalated=1.5)
     state = TargetState(Status.UNAVAILABLE, said=1.0, latency=1, incident=incident)
     entries = [Entry(build_roster(Settings())["default"], state)]
     families = (*target_metrics.collect_counters(entries, {}, {}), *target_metrics.collect_gauges(entries, 2.0))
