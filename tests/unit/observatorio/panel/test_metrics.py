@@ -1,6 +1,7 @@
 import json
 import re
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,12 @@ def names() -> set[str]:
     return {sample.name for sample in (*samples(failing_channels=failing), *target_samples())}
 
 
+def collect_names_in_maintenance():
+    target = replace(build_roster(Settings())["default"], maintenance_until=9.0)
+    families = target_metrics.collect_gauges([Entry(target, TargetState())], 2.0)
+    return {sample.name for family in families for sample in family.samples}
+
+
 def test_a_histogram_adds_up_and_ends_at_infinity():
     totals = {"check:0": 2, "check:3": 5, f"check:{BINS - 1}": 1, "check:us": 3_500_000}
     told = page(totals=totals)
@@ -83,7 +90,7 @@ def test_making_the_registry_reads_nothing():
 @pytest.mark.parametrize("path", ["prometheus/alerts.yml", "prometheus/alerts_test.yml", "grafana/dashboard.json"])
 def test_rules_and_dashboard_name_only_metrics_that_exist(path: str):
     used = set(re.findall(r"\bsuite_[a-z_]+", (DEPLOY / path).read_text(encoding="utf-8")))
-    assert used and used <= names()
+    assert used and used <= {*names(), *collect_names_in_maintenance()}
 
 
 def test_every_metric_is_on_the_dashboard():
