@@ -69,6 +69,8 @@ def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatc
     for name in ("experiment.toml", "mine.toml"):  # the files that the lines name
         shutil.copy(EXAMPLE, name)
     shutil.copytree(Path(EXAMPLE).parent, "shop")
+    Path("examples/replicas").mkdir(parents=True, exist_ok=True)
+    shutil.copy(EXAMPLE, "examples/replicas/tactics.toml")
     for name in ("services.toml", "targets.toml", "login.txt", "upload.txt"):
         Path(name).touch()
     Path("monitor.toml").write_text('[monitor]\ncommand = "python my_monitor.py"\ndown = "DOWN"\nup = "UP"\n')
@@ -111,6 +113,9 @@ def test_every_sample_file_loads_without_a_warning(sample, tmp_path, caplog):
     else:  # the manual shows an experiment file in parts
         if "long_tasks" in tables:  # the tutorial shows these keys without their table
             text = f"[app]\n{text}"
+        elif "prepare" in tables:
+            text = f"[put]\n{text}"
+        tables = tomllib.loads(text)
         name = "" if "name" in tables else 'name = "sample"\n'
         path.write_text(name + text + ("" if "put" in tables else '[put]\ncommand = "echo {id}"\n'))
         read_system(path, look_up)

@@ -22,6 +22,7 @@ RELEASES = (
     "0b31c024",
     "43d9af87",
     "ed04564d",
+    "dda5d793",
 )
 FIRST, SECOND, *_, LAST = RELEASES
 DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`

@@ -18,7 +18,7 @@ REASON = "Older than the proof"  # as in the release's tables
 # The evidence stores these sets as lists, in an order that differs between processes.
 SETS = (
     *("recorded_tasks", "postponed_tasks", "marked_tasks", "later_tasks", "failed_runs"),
-    *("web_processes", "foreign_sites", "excluded_names", "beats"),
+    *("web_processes", "foreign_sites", "excluded_names", "beats", "reading_tasks"),
 )
 
 
