@@ -76,6 +76,19 @@ def is_venv_unfinished() -> bool:
     return not _locate_stamp(LOCK).exists() and not _has_packages()
 
 
+def is_venv_moved() -> bool:
+    """Return whether the checkout was renamed or copied with its `venv/`, whose scripts name the earlier folder."""
+    try:
+        configuration = (VENV / "pyvenv.cfg").read_text("utf-8")
+    except (OSError, ValueError):
+        return False
+    command = re.search(r"^command = .* -m venv(?: --\S+)* (.+)", configuration, re.MULTILINE)
+    if not command:
+        return False
+    original = Path(command[1])
+    return original.is_absolute() and not (original.exists() and original.samefile(VENV))
+
+
 def _locate_stamp(lock: str) -> Path:
     """Return the file whose time says, to make as well, when a lock was installed."""
     return VENV / f".{Path(lock).stem}"

@@ -7,11 +7,13 @@ import os
 import shutil
 import time
 from contextlib import suppress
+from functools import cache
 from os.path import lexists
 from pathlib import Path
 from typing import BinaryIO
 
 from comun import files
+from comun.i18n.language import _, use_session_language
 from comun.inputs.text_reader import (
     MIB,
     TooLarge,
@@ -227,6 +229,7 @@ class AppendedFile:
                 file.seek(length)
                 aside = self._set_aside(file)
                 log.warning("file=%s foreign_bytes=%d kept_in=%s", self.path, file.tell() - length, aside)
+                _announce_foreign_text(self.path.name)
             file.truncate(length)
             os.fsync(file.fileno())
 
@@ -261,3 +264,14 @@ class AppendedFile:
                 raise
             break
         return aside
+
+
+@cache  # a task that writes there does so for every check
+def _announce_foreign_text(name: str) -> None:
+    with use_session_language(), suppress(OSError, ValueError):  # a closed terminal must not fail the write
+        text = _(
+            "Aviso: solo el log manager escribe en {name}, y aparta lo demás a {name}.ajeno-N. "
+            "Use otro archivo para sus líneas, o la tarea write_log de docs/es/extending.md.",
+            name=name,
+        )
+        print(text)  # noqa: T201 the terminal of `up` shows stdout

@@ -224,6 +224,8 @@ def build_error(
     elif isinstance(exc, TaskMistake):
         detail = str(exc)
         places = locate_function(exc.function) or places
+    elif isinstance(exc, SyntaxError | ValueError) and role_errors.NULL_BYTES in str(exc):
+        places = _locate_utf16_source() or places
     elif isinstance(exc, SyntaxError) and str(exc.filename).endswith(".py"):
         detail = f"{type(exc).__name__}: {mask(exc.msg)}"
         places = [_format_place(str(exc.filename), exc.lineno or 1)]
@@ -231,6 +233,17 @@ def build_error(
         importing_frame, line = frames[-1]
         import_cure = find_import_cure(exc.name or "", Path(importing_frame.f_code.co_filename), line)
     return RoleError(role.id, kind or ErrorKind.RAISED, detail, places, time.time(), loaded, import_cure)
+
+
+def _locate_utf16_source() -> list[str]:
+    """Return a module of the project that has null bytes. Python's error names only the line that imports it."""
+    sources = [*ROOT.glob("*.py"), *(path for package in sorted(_PACKAGES) for path in (ROOT / package).rglob("*.py"))]
+    for path in sources:
+        with suppress(OSError):
+            content = path.read_bytes()
+            if b"\0" in content:
+                return [_format_place(str(path), content.count(b"\n", 0, content.index(b"\0")) + 1)]
+    return []
 
 
 def describe_exception(exc: BaseException) -> str:

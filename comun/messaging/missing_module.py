@@ -14,6 +14,19 @@ from comun.installation import ROOT, install_command
 from comun.store.role_errors import ImportCure
 
 _SITE_PACKAGES = ("lib/python*/site-packages", "Lib/site-packages")
+# Common modules whose own name is that of another project in PyPI, or of none.
+_DISTRIBUTIONS = {
+    "Crypto": "pycryptodome",
+    "PIL": "Pillow",
+    "bs4": "beautifulsoup4",
+    "cv2": "opencv-python",
+    "dotenv": "python-dotenv",
+    "jose": "python-jose",
+    "jwt": "PyJWT",
+    "kafka": "kafka-python",
+    "psycopg2": "psycopg2-binary",
+    "sklearn": "scikit-learn",
+}
 
 
 @lru_cache(maxsize=32)  # an import inside a view fails at each request
@@ -28,7 +41,7 @@ def find_import_cure(module: str, file: Path, line: int) -> ImportCure | None:
         return ImportCure(module, statement=_qualify_import(module, package, file, line))
     if _is_importable(module):  # a library raised the error for a reason of its own
         return None
-    distribution = _find_distribution_elsewhere(module) or module
+    distribution = _find_distribution_elsewhere(module) or _DISTRIBUTIONS.get(module, module)
     return ImportCure(module, environment=sys.prefix, command=install_command(distribution))
 
 

@@ -17,6 +17,8 @@ from comun.text import clean
 KEYS = {role: store.ROLE_ERRORS + role.id for role in Role}
 LIFETIME = 86_400  # seconds for which an error is shown, if nothing shows that it was fixed
 STUCK_SECONDS = 5  # half of what `up` waits before it kills a hung worker
+NULL_BYTES = "cannot contain null bytes"  # in Python's error for a module in UTF-16
+_NOT_UTF8 = "SyntaxError: (unicode error) 'utf-8' codec"
 _ROLES = {role.id: role for role in Role}
 _MAX_DETAIL = 300  # characters
 
@@ -161,11 +163,13 @@ def _describe_cure(error: RoleError, *, is_supervised: bool) -> list[str]:
         return [
             _("Ese proceso no lee el teclado. Para depurarlo, use las seis terminales del README, con --pool=solo.")
         ]
-    if error.import_cure and is_supervised:
-        restart = _("Después, reinicie el proceso con: python -m experimento restart {name}", name=error.role)
-        return [error.import_cure.describe(), restart]
-    if error.import_cure:
-        return [error.import_cure.describe(), _("Después, reinicie ese proceso en su terminal.")]
+    cure = error.import_cure.describe() if error.import_cure else ""
+    if NULL_BYTES in error.detail or error.detail.startswith(_NOT_UTF8):
+        cure = _("Guarde ese archivo con la codificación UTF-8.")
+    if cure and is_supervised:
+        return [cure, _("Después, reinicie el proceso con: python -m experimento restart {name}", name=error.role)]
+    if cure:
+        return [cure, _("Después, reinicie ese proceso en su terminal.")]
     if is_supervised:
         return [_("Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role)]
     return [_("Corrija el código y reinicie ese proceso en su terminal.")]

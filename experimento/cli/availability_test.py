@@ -9,18 +9,20 @@ from typing import TYPE_CHECKING, Any
 
 from rich.text import Text
 
-from comun.config.settings import Settings
+from comun.config.settings import Settings, get_user_environment
 from comun.i18n.figures import percent
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.requirements import choose_test_requirements, outage, require
+from experimento.cli.unread_settings import describe_settings_of_other_terminal
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import echo, make_painter
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
+from experimento.supervision import running
 
 if TYPE_CHECKING:
     from experimento.system.reading import System
@@ -107,6 +109,9 @@ class AvailabilityTest:
         from experimento.workload.next_step import describe_next_step  # noqa: PLC0415
 
         done = self._done
+        if not self.described:
+            for warning in describe_settings_of_other_terminal(running.find(Settings.load()), get_user_environment()):
+                echo(warning)
         if done.attack.records:
             if reason := self._explain_disagreement():
                 echo(reason)

@@ -1,6 +1,7 @@
 """`python -m experimento stop`: shut down the running suite, as Ctrl-C in its terminal does."""
 
 import signal
+import sys
 import time
 
 from comun.config.settings import Settings
@@ -11,6 +12,7 @@ from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.output.terminal import echo
 from experimento.supervision.last_run import describe_restart
+from experimento.supervision.paused import is_paused
 from experimento.supervision.restart import send_signal
 from experimento.supervision.running import is_alive, read_supervised
 
@@ -31,6 +33,8 @@ def command(wait: float) -> Exit:
         echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
         return Exit.MET
     send_signal(suite.pid, signal.SIGTERM)
+    if sys.platform != "win32" and is_paused(suite.pid):  # after Ctrl-Z, it would never get that signal
+        send_signal(suite.pid, signal.SIGCONT)
     deadline = time.monotonic() + wait
     while is_alive(suite.pid):
         if time.monotonic() > deadline:

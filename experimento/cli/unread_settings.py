@@ -1,9 +1,13 @@
-"""Warn of settings in a `.env` or `.flaskenv`. The suite reads neither, so it would run another experiment."""
+"""Warn of settings that do not reach the suite, which would then run another experiment than its user thinks.
+
+They are in a `.env` or `.flaskenv`, have a misspelt name, or are set in the terminal of the test.
+"""
 
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields
+from difflib import get_close_matches
 from pathlib import Path
 
 from comun.config.settings import Settings, may_hold_secret
@@ -13,11 +17,31 @@ from comun.inputs import text_reader
 from comun.messages import Role
 from comun.quoting import spell_export
 from comun.text import clean
+from experimento.supervision.running import Running
 from experimento.system.file import env_file
 
 FILE_NAMES = (".env", ".flaskenv")
 _PARSERS = {item.metadata["variable"]: item.metadata["parse"] for item in fields(Settings)}
 _PARSERS |= {item.metadata["file"]: str for item in fields(Settings) if item.metadata["file"]}
+_RECEPTOR_SETTINGS = [name for name in _PARSERS if name.startswith("RECEPTOR_")]  # no other program has this prefix
+
+
+def describe_misspelt_settings(environment: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each variable such as `RECEPTOR_AVAILABILTY` or `receptor_availability`."""
+    for name in sorted(environment.keys() - _PARSERS.keys()):
+        for setting in get_close_matches(name.upper(), _RECEPTOR_SETTINGS, n=1, cutoff=0.9):
+            yield _("Aviso: {name} no es un ajuste de la suite. ¿Quiso escribir {setting}?", name=name, setting=setting)
+
+
+def describe_settings_of_other_terminal(suite: Running, environment: Mapping[str, str]) -> Iterator[str]:
+    """Yield a warning for each of this terminal's receptor settings that the supervised receptor did not start with."""
+    if Role.CALLCENTER.id not in suite.processes:
+        return
+    suite_values = {**Settings().environment({}), **suite.receptor}
+    for name in _RECEPTOR_SETTINGS:
+        value = environment.get(name, "").strip()
+        if value and name in suite_values and not _is_same_value(name, value, suite_values[name]):
+            yield _("Aviso: {name} no cambia la suite desde aquí. Defínala donde la arranca.", name=name)
 
 
 def describe_unread_settings(folder: Path, environment: Mapping[str, str]) -> Iterator[str]:

@@ -25,10 +25,11 @@ from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.messaging import queues
 from comun.store import requirements as store_requirements
+from experimento.bootstrap import is_venv_moved
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Choice, Count
-from experimento.cli.unread_settings import describe_unread_settings
+from experimento.cli.unread_settings import describe_misspelt_settings, describe_unread_settings
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
 from experimento.supervision import broker as embedded
@@ -52,6 +53,7 @@ __all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 # container's VAR_DIR does not outlast a restart.
 WATCHDOG_FILE = "watchdog.json"
 REFUSAL_FILE = "refusal.json"
+MOVED_VENV = N_("Aviso: venv/ se creó en otra carpeta, y su activate y su pip apuntan allí. Bórrelo y repita la orden.")
 
 
 @dataclass(frozen=True, slots=True)
@@ -319,7 +321,15 @@ def _finish_start(
         lines.append(build_welcome(settings, seconds))
     else:
         lines.append(_describe_ready(options.parts, seconds))
-    lines += describe_unread_settings(WORK_DIR, get_user_environment())  # last, where it is seen
+    # These come last, where they are seen.
+    lines += describe_unread_settings(WORK_DIR, get_user_environment())
+    lines += describe_misspelt_settings(get_user_environment())
+    if is_venv_moved():
+        lines.append(
+            _(
+                "Aviso: venv/ se creó en otra carpeta, y su activate y su pip apuntan allí. Bórrelo, y arranque de nuevo."
+            )
+        )
     return "\n".join(lines)
 
 

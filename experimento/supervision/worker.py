@@ -18,10 +18,12 @@ from celery.utils.nodenames import default_nodename, host_format
 from comun import store
 from comun.config.settings import Settings
 from comun.errors import SuiteError
+from comun.i18n.language import use_session_language
 from comun.messages import Role
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.code_watch import CodeWatch
 from experimento.supervision import windows
+from experimento.supervision.launcher_checks import describe_ineffective_edits
 
 
 def main(application: str, queue: str, name: str) -> int:
@@ -34,6 +36,9 @@ def main(application: str, queue: str, name: str) -> int:
     node = host_format(default_nodename(f"{name}@%h"))
     with _watch_import(queue):
         app = find_app(application)
+    with use_session_language():
+        for warning in describe_ineffective_edits(application.rpartition(".")[0]):
+            print(warning, flush=True)  # noqa: T201 the terminal of `up` shows stdout
     worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
     if windows.IS_WINDOWS:
         windows.listen_for_stop(lambda: signal.raise_signal(signal.SIGTERM))

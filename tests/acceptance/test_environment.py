@@ -117,3 +117,10 @@ def test_an_older_python_can_read_what_tells_it_so() -> None:
     first += tuple(f"experimento/{module}" for module in FIRST_MODULES)
     for name in (*first, *(f"comun/{module}" for module in FIRST_SHARED_MODULES)):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 8))
+
+
+def test_a_venv_is_known_to_have_moved_with_its_checkout(project):
+    bare(project, "-m", "venv", "--without-pip", "venv")
+    question = ("-c", "from experimento.bootstrap import is_venv_moved; print(is_venv_moved())")
+    copy = shutil.copytree(project, project.with_name(f"{project.name} copia"), symlinks=True)
+    assert [bare(folder, *question).stdout for folder in (project, copy)] == ["False\n", "True\n"]

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import threading
@@ -255,3 +256,39 @@ def test_a_breakpoint_under_up_names_the_way_that_works(project):
     project.start("worker", "celery -A plataforma_de_mensajes.app.celery worker --pool=solo -Q platform < keyboard.txt")
     project.get("/status")
     project.wait_for("(Pdb) True", "worker")
+
+
+def test_edits_and_settings_that_have_no_effect_are_named_and_a_sound_project_gets_no_warning(project):
+    shutil.copy(ROOT / "test_monitor.py", project.folder)
+    project.append("monitor/app.py", '@app.post("/")\ndef create():\n    return "another method"')
+    project.up()
+    test = "python test_monitor.py --threads 2 --requests 1"
+    assert "no cambia la suite" not in project.run(f"RECEPTOR_AVAILABILITY=90% {test}").stdout
+    assert "RECEPTOR_AVAILABILITY no cambia la suite" in project.run(f"RECEPTOR_AVAILABILITY=0 {test}").stdout
+    assert "Aviso" not in project.output()
+
+    project.append("logs.txt", "--- prueba 2 ---")
+    project.get("/status")
+    project.wait_for("aparta lo demás a logs.txt.ajeno-N")
+
+    project.append("monitor/app.py", '@app.route("/")\ndef home():\n    return "mine"')
+    project.run("python -m experimento restart monitor")
+    project.wait_for("su vista «home» nunca responde")
+
+    project.terminals["up"].send_signal(signal.SIGSTOP)  # as Ctrl-Z does
+    assert project.run("python -m experimento stop").returncode == 0
+
+
+def test_a_replaced_application_and_a_module_in_utf16_are_named(project):
+    project.append("monitor/app.py", "from flask import Flask\napp = Flask(__name__)")
+    own_celery = 'from celery import Celery\ncelery = Celery(__name__, broker="redis://127.0.0.1:1/0")'
+    project.append("plataforma_de_mensajes/app.py", own_celery)
+    tasks = project.folder / "receptor_de_callcenter/tasks.py"
+    tasks.write_text(tasks.read_text(), "utf-16")
+    up = project.start("up", "python -m experimento up")
+    project.wait_for("monitor/app.py sustituye «app»")
+    project.wait_for("plataforma_de_mensajes/app.py sustituye «celery»")
+    project.wait_for("Guarde ese archivo con la codificación UTF-8")
+    assert "un error en receptor_de_callcenter/tasks.py:1" in project.output()
+    up.send_signal(signal.SIGINT)  # the second signal, at the end, cuts the shutdown short
+    project.wait_for("Deteniendo")

@@ -58,3 +58,7 @@ def test_a_cure_survives_the_store_and_replaces_the_advice_to_fix_the_code():
     assert "/srv/venv," in advice
     assert advice.endswith(cure.command)
     assert restart == "Después, reinicie el proceso con: python -m experimento restart platform"
+
+
+def test_a_common_module_is_installed_under_its_projects_name(tasks):
+    assert find_import_cure("cv2", tasks, 1).command.endswith("install opencv-python")

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from experimento.cli.unread_settings import describe_unread_settings
+from experimento.cli.unread_settings import describe_misspelt_settings, describe_unread_settings
 
 SETTING = "RECEPTOR_AVAILABILITY=0"
 
@@ -74,3 +74,9 @@ def test_no_secret_is_shown(tmp_path):
 def test_looking_at_what_is_no_such_file_neither_fails_nor_waits(tmp_path, create):
     create(tmp_path / ".env")
     assert list_exports(tmp_path) == []
+
+
+@pytest.mark.parametrize("name", ["RECEPTOR_AVAILABILTY", "receptor_availability", "RECEPTORAVAILABILITY"])
+def test_a_misspelt_receptor_setting_is_named_with_the_right_one(name):
+    (warning,) = describe_misspelt_settings({name: "0", "RECEPTOR_SEED": "1", "RECEPTOR_URL": "x", "TARGET": "x"})
+    assert warning.endswith("RECEPTOR_AVAILABILITY?")
