@@ -115,6 +115,16 @@ def summarize_search(
     return lines + _state_probe_length(found, done)
 
 
+def _list_connection_warnings(found: Capacity, done: Sequence[FinishedRun]) -> list[str]:
+    """Return what the probes on both sides of the limit say of `--connections`, which may be what set that limit."""
+    run_by_load = {probe.load: run for probe, run in zip(found.probes, done, strict=False)}
+    warnings = []
+    for load in (found.proven, found.refuted):
+        if load in run_by_load and (warning := run_by_load[load].summary["run"].get("connection_warning")):
+            warnings.append(_("en la prueba con {load}, {warning}", load=count(load), warning=warning))
+    return warnings
+
+
 def _list_hidden_failures(found: Capacity, done: Sequence[FinishedRun], warm_up: WarmUp | None) -> list[str]:
     """Return what went wrong without lowering the capacity: a restart, a cold start, or a probe that was outvoted."""
     runs = [warm_up.run, *done] if warm_up else done
@@ -122,6 +132,7 @@ def _list_hidden_failures(found: Capacity, done: Sequence[FinishedRun], warm_up:
     if met_runs := [run for run in done if run.exit is Exit.MET]:
         caveats = list_client_caveats(met_runs[-1].summary["run"]["plan"])
         warnings += [_("en la última prueba que cumplió, {warning}", warning=caveat) for caveat in caveats]
+    warnings += _list_connection_warnings(found, done)
     proven = found.proven or 0
     if warm_up and warm_up.load <= proven and (warm_up.run.exit is Exit.NOT_MET or falls_short(warm_up.run)):
         service = warm_up.run.summary["service"]

@@ -35,6 +35,7 @@ from experimento.output.terminal import echo, make_painter, print_document
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
+from experimento.runs.records import ConnectionMode
 from experimento.stats.intervals import ALPHA
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.requirements import Requirement
@@ -85,6 +86,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 @common_options.pause
 @common_options.lockstep
 @load_options.arrivals
+@load_options.connections
 @load_options.seed
 @system_options.experiment
 @common_options.url
@@ -114,6 +116,7 @@ def command(
     arrivals: str = Arrivals.CONSTANT,
     seed: int = 0,
     outage: DeclaredOutage | None = None,
+    connections: str | None = None,
 ) -> Exit:
     """Run the search and report its result."""
     if start > highest:
@@ -121,7 +124,8 @@ def command(
     settings = Settings.load()
     required = parse_requirements(texts, described.hops if described else HOPS)
     system = system_options.choose_system(described, url, settings)
-    by = by or _choose_unit(system)
+    by = by or _choose_unit(system, connections)
+    connection_mode = load_options.choose_connection_mode(click.get_current_context(), is_open=by == "rate")
 
     def build_model(load: int, least: int) -> ClosedModel | OpenModel:
         if by == "rate":
@@ -139,7 +143,15 @@ def command(
                 ),
             )
         model = build_model(load, least)
-        return RunSpec(system=system, model=model, timeout=timeout, settle=settle, requirements=required, outage=outage)
+        return RunSpec(
+            system=system,
+            model=model,
+            timeout=timeout,
+            settle=settle,
+            requirements=required,
+            outage=outage,
+            connection_mode=connection_mode,
+        )
 
     console = make_console()
     probe_seconds = _estimate_seconds(build_spec(start).model)
@@ -161,11 +173,13 @@ def command(
         _write_reports(prober, capacity or Capacity(tuple(prober.probes)), folder, by)
 
 
-def _choose_unit(system: System) -> str:
+def _choose_unit(system: System, connections: str | None) -> str:
     """Return the load model to search by: the experiment file's, unless the command line implies the other."""
     ctx = click.get_current_context()
     if load_options.select_typed_options(ctx, ("pause", "lockstep")):
         return "threads"
+    if connections == ConnectionMode.REPLACE and load_options.select_typed_options(ctx, ("connections",)):
+        return "rate"
     is_open = load_options.select_typed_options(ctx, ("arrivals",)) or any(
         getattr(system.tables.load, option) for option in load_options.WAYS
     )

@@ -12,7 +12,7 @@ from comun.i18n.language import N_
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.load import build_load_model, choose_arrival_option, load_options
+from experimento.cli.options.load import build_load_model, choose_arrival_option, choose_connection_mode, load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
 from experimento.comparison.suggestion import suggest_comparison
@@ -98,6 +98,7 @@ def command(
         maintenance=tuple(map(common_options.parse_window, maintenance)),
         clock_step=clock_step,
         until_stopped=until_stopped,
+        connection_mode=choose_connection_mode(ctx, is_open=bool(arrival_option)),
     )
     done = run_and_report(spec, settings, out=out, name=name, told=told)
     records = done.attack.records

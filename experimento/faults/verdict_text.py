@@ -303,6 +303,8 @@ def _list_run_caveats(summary: Summary) -> list[str]:
     if "plan" not in summary.get("run", ()):
         return []
     caveats = list_caveats(summary["run"]["plan"], summary["accounting"], count_partly_read(summary))
+    if connection_warning := summary["run"].get("connection_warning"):
+        caveats.append(connection_warning)
     return [*list_interventions_of(summary), *caveats]
 
 

@@ -3,7 +3,7 @@
 None of this changes the verdict. The texts come from the run's folder, so each is sanitised.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
 import numpy as np
@@ -29,6 +29,7 @@ from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import Provenance, RunPlan
+from experimento.runs.records import ConnectionMode, Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 
@@ -40,6 +41,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     "system_options",
     "replaced_receptors",
     "surplus_checks",
+    *("connection_mode", "is_connection_mode_chosen"),
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
 _SLOW_HANDSHAKE = 20_000  # microseconds
@@ -55,7 +57,7 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
     counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
     plan: Mapping[str, Any] = run.plan
     warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
-    return {
+    info: RunInfo = {
         "started": started,
         "ended": ended,
         "seconds": seconds,
@@ -72,6 +74,10 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
             *list_caveats(run.plan, accounting, partly_read),
         ],
     }
+    if connection_warning := _warn_about_connections(run):
+        info["warnings"].append(connection_warning)
+        info["connection_warning"] = connection_warning
+    return info
 
 
 def describe_events(run: Run, measures: Measures, outages: Outages) -> Events:
@@ -163,6 +169,45 @@ def list_client_caveats(plan: RunPlan) -> list[str]:
             )
         )
     return caveats
+
+
+def _warn_about_connections(run: Run) -> str:
+    """Return one sentence if the way in which an open load connected may have hidden or caused failures, or "".
+
+    A service that closes every connection itself gets none by default: no client can reuse those.
+    """
+    plan = run.plan
+    sent = sum(record.sent is not None for record in run.records)
+    has_reused_none = 1 < sent <= plan.get("connections", 0)
+    if _have_new_connections_failed(run.counted):
+        if has_reused_none:
+            what = _("ninguna petición reutilizó una conexión, y algunas fallaron")
+        else:
+            what = _("fallaron peticiones que estrenaban conexión")
+        return _("{what}; si el servicio no admite tantas conexiones nuevas, use --connections keep", what=what)
+    if not has_reused_none or plan.get("model") != "open":
+        return ""
+    if any(record.new_connection for record in run.records):
+        return _("ninguna petición reutilizó una conexión; para probar también eso, use --connections keep")
+    if plan.get("is_connection_mode_chosen") and plan.get("connection_mode") == ConnectionMode.KEEP:
+        return _("ninguna petición reutilizó una conexión, pese a --connections keep")
+    return ""
+
+
+def _have_new_connections_failed(records: Sequence[Record]) -> bool:
+    """Return whether a request that replaced a connection got no response, or was the first to get some error.
+
+    A limit of new connections answers its first 429 on one. An error that was seen before on an old one is no sign.
+    """
+    earlier_codes = set[int]()
+    for record in records:
+        if record.outcome is RequestOutcome.ACCEPTED or record.client_limit:
+            continue
+        if record.new_connection and record.code not in earlier_codes:
+            return True
+        if record.code is not None:
+            earlier_codes.add(record.code)
+    return False
 
 
 def has_fault_left_no_trace(summary: Summary) -> bool:

@@ -57,6 +57,7 @@ class RunInfo(TypedDict):
     interrupted: bool
     made_with: Provenance
     warnings: list[str]
+    connection_warning: NotRequired[str]  # the one among them that names `--connections`
 
 
 class Reason(TypedDict):

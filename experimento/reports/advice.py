@@ -44,6 +44,9 @@ def _build_load_command(summary: Summary, seconds: int, outage: str | None, opti
     words = ["load", "--rate", f"{_choose_rate(summary)}/s", "--duration", f"{seconds}s"]
     if outage:
         words += ["--outage", outage]
+    plan = summary["run"]["plan"]
+    if plan.get("is_connection_mode_chosen") and (connection_mode := plan.get("connection_mode")):
+        words += ["--connections", connection_mode]
     for item in summary["requirements"]:
         if item["subject"] not in (MASKED, TIME_WITHOUT_SERVICE, *OF_MONITOR):  # only `faults run` takes these
             words += ["--require", item["text"]]

@@ -156,7 +156,9 @@ def _list_code_rows(made_with: Provenance) -> list[tuple[str, str]]:
 
 def _describe_load(plan: Mapping[str, Any]) -> str:
     plan = {**plan, "arrivals": None} if plan.get("shape") and plan.get("arrivals") == "constant" else plan
-    parts = (describe(plan[name]) for name, describe in _LOAD.items() if plan.get(name) is not None)
+    parts = [describe(plan[name]) for name, describe in _LOAD.items() if plan.get(name) is not None]
+    if plan.get("is_connection_mode_chosen"):
+        parts.append(f"--connections {plan.get('connection_mode')}")
     return ", ".join(parts) or _("no se sabe")
 
 

@@ -114,6 +114,8 @@ class RunPlan(TypedDict, total=False):
     arrivals: Text | None  # "constant" or "poisson"
     shape: Text | None  # the rate profile
     replay: Text  # the file or run whose arrival times were replayed
+    connection_mode: Text  # "keep" or "replace": what the load really did; absent if it did not use HTTP
+    is_connection_mode_chosen: bool  # by `--connections` or the experiment file
     seed: Integer | None
     timeout: Number | None  # seconds
     planned: Integer | None  # total number of requests

@@ -58,6 +58,13 @@ class RequestOutcome(StrEnum):
     UNKNOWN = "unknown"  # sent, and no answer within the time allowed: the check may exist
 
 
+class ConnectionMode(StrEnum):
+    """What a load does with an HTTP connection that could carry another request."""
+
+    KEEP = "keep"  # it reuses it, as a browser or a connection pool does
+    REPLACE = "replace"  # it opens another up to 20 times a second, so that a TCP balancer picks a replica again
+
+
 class NoValue(StrEnum):
     """Why a request is not counted under a value of `[request] count_by`. Reports list the reasons in this order."""
 

@@ -141,14 +141,17 @@ class LoadClient:
         lines: "asyncio.Queue[RequestTransport]",
         count: int,
         replaces_connections: bool = False,
+        replaces_for_suite: bool = False,
     ) -> None:
         """Prepare a pool `lines` of `count` connections. `timeout` is in seconds and covers the whole request.
 
+        Replacements end once the system proves to be the suite, unless `replaces_for_suite` is set.
         Raises ConfigurationError for an invalid address.
         """
         self._system = system
         self._make_transport = make_transport_factory(system, rotates_addresses=replaces_connections)
         self._turnover = Turnover() if replaces_connections else None
+        self._keeps_for_suite = system.is_suite and not replaces_for_suite
         self._request_table = system.tables.request
         self._makes_id = self._request_table.id is None
         self._needs_id = self._makes_id or system.tables.put.sends_id  # `{id}` may also just make a value unique
@@ -167,6 +170,10 @@ class LoadClient:
         if isinstance(self._make_transport, HttpTransportFactory):
             self.proxy = self._make_transport.proxy
             self.refusal_log = self._make_transport.refusal_log
+
+    @property
+    def replaces_connections(self) -> bool:
+        return self._turnover is not None
 
     def count_connections(self) -> int:
         """Return how many HTTP connections have carried requests."""
@@ -257,7 +264,7 @@ class LoadClient:
         if http is None:
             return _Exchange(result, intended, sent, done, stalled, transport.reached, HttpAttempt())
 
-        if self._system.is_suite and isinstance(result, Answer) and self._turnover and self._has_id(result):
+        if self._keeps_for_suite and isinstance(result, Answer) and self._turnover and self._has_id(result):
             self._turnover = None  # only the suite gives a check's id, and it needs no balancer
         if self._turnover:
             await self._turnover.end(http.connection, turn, done)

@@ -16,7 +16,7 @@ from comun.clock import Clock
 from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from experimento.runs.records import Record
+from experimento.runs.records import ConnectionMode, Record
 from experimento.system.reading import System
 from experimento.workload import client
 from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
@@ -162,8 +162,18 @@ def _make_punctual_loop() -> asyncio.AbstractEventLoop:
 class LoadGenerator:
     """Run one load on an event loop in a background thread while the calling thread collects the records."""
 
-    def __init__(self, system: System, model: ClosedModel | OpenModel, *, timeout: float) -> None:
-        """Prepare the load. `timeout` is in seconds. Raises ConfigurationError for a bad address."""
+    def __init__(
+        self,
+        system: System,
+        model: ClosedModel | OpenModel,
+        *,
+        timeout: float,
+        connection_mode: ConnectionMode | None = None,
+    ) -> None:
+        """Prepare the load. `timeout` is in seconds. Raises ConfigurationError for a bad address.
+
+        A closed load keeps its connections. By default an open one replaces them, unless it goes to the suite.
+        """
         self._clock = MonotonicClock()
         self._model = model
         self._stop = threading.Event()
@@ -181,8 +191,18 @@ class LoadGenerator:
         is_open = isinstance(model, OpenModel)
         pool = make_lifo_pool() if is_open else make_fifo_pool()
         self._client = LoadClient(
-            system, timeout=timeout, lines=pool, count=self._connections, replaces_connections=is_open
+            system,
+            timeout=timeout,
+            lines=pool,
+            count=self._connections,
+            replaces_connections=is_open and connection_mode is not ConnectionMode.KEEP,
+            replaces_for_suite=connection_mode is ConnectionMode.REPLACE,
         )
+
+    @property
+    def connection_mode(self) -> ConnectionMode:
+        """What the load does with its connections. The default changes to KEEP when the suite's first id arrives."""
+        return ConnectionMode.REPLACE if self._client.replaces_connections else ConnectionMode.KEEP
 
     def run(self, collect: Callable[[list[Record]], None]) -> GeneratorStats:
         """Run the load until it ends or `stop` is called, passing new records to `collect` every TICK seconds.

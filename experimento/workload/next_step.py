@@ -19,7 +19,8 @@ from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel
 from experimento.workload.run import RunSpec, count_requests_to_prove
 
-_CAPACITY_OPTIONS = ("--url", "--require", "--timeout", "--settle", "--outage")  # it judges the same as the load did
+# With these, `capacity` connects and judges as the load did.
+_CAPACITY_OPTIONS = ("--url", "--require", "--timeout", "--settle", "--outage", "--connections")
 _BUSY_CODES = (429, 502, 503, 504)  # of a server or a proxy that sheds load
 
 

@@ -29,7 +29,7 @@ from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
 from experimento.reports.run_report import print_report
 from experimento.runs import detection, events, records
-from experimento.runs.records import RequestOutcome
+from experimento.runs.records import ConnectionMode, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
@@ -64,6 +64,7 @@ class RunSpec:
     maintenance: tuple[Window, ...] = ()  # requests in these windows are excluded
     clock_step: float | None = None  # seconds by which a fault steps the system's clock during the run
     until_stopped: bool = False  # the load ends when its folder has a stop file; the model only sets an upper bound
+    connection_mode: ConnectionMode | None = None  # None: the default of `LoadGenerator`
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +89,9 @@ class PreparedRun:
         self._order = order
         self._settings = settings
         self._console = console
-        self._generator = LoadGenerator(order.system, order.model, timeout=order.timeout)
+        self._generator = LoadGenerator(
+            order.system, order.model, timeout=order.timeout, connection_mode=order.connection_mode
+        )
         check_reachable(order.system, order.timeout)
 
     def carry_out(self, folder: Path, show: BatchCallback | None = None) -> FinishedRun:
@@ -102,6 +105,9 @@ class PreparedRun:
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
         provisional = {**_build_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
+        expects_suite = order.system.is_suite and order.connection_mode is None
+        expected_mode = ConnectionMode.KEEP if expects_suite else self._generator.connection_mode
+        provisional |= _describe_connection_mode(order, expected_mode)
         system_files = None if order.system.is_suite else digest_files(order.system, self._settings)
         if system_files:
             provisional["system_files"] = system_files
@@ -112,7 +118,7 @@ class PreparedRun:
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
             stop_file=stop_file,
         )  # fmt: skip
-        plan = _build_final_plan(order, result)
+        plan = _build_final_plan(order, result) | _describe_connection_mode(order, self._generator.connection_mode)
         if system_files:
             plan["system_files"] = leave_out_written(system_files, digest_files(order.system, self._settings))
         requirements = order.requirements
@@ -310,6 +316,13 @@ def _build_final_plan(order: RunSpec, result: LoadResult) -> dict[str, Any]:
             *_warn_about_maintenance(order),
         ],
     }
+
+
+def _describe_connection_mode(order: RunSpec, mode: ConnectionMode) -> dict[str, Any]:
+    """Return the `run.json` fields that say how the load connects. A command or a task has no such connections."""
+    if not order.system.tables.put.url:
+        return {}
+    return {"connection_mode": mode.value, "is_connection_mode_chosen": order.connection_mode is mode}
 
 
 def _describe_client_actions(system: System, result: LoadResult) -> dict[str, Any]:

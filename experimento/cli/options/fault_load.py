@@ -112,7 +112,11 @@ def plan_load(
         model = _extend_until_stopped(model, repeat, extra, system)
     else:  # the user may have fixed a length that leaves less room
         baseline = max(0.0, min(baseline, seconds - after_injection))
-    options = (*_iter_model_options(model), *_iter_judge_options(ctx, values, is_suite=system is None))
+    options = (
+        *_iter_model_options(model),
+        *_iter_connection_options(ctx, model, system),
+        *_iter_judge_options(ctx, values, is_suite=system is None),
+    )
     pace = model.rate if isinstance(model, OpenModel) else None
     load = FaultLoad(
         values["threads"], values["pause"], seconds, options, pace, repeat, baseline, values.get("recovers"),
@@ -253,6 +257,17 @@ def _iter_model_options(model: ClosedModel | OpenModel) -> Iterator[str]:
         else:
             yield from ("--rate", f"{spelled(model.rate)}/s", "--duration", f"{spelled(model.duration)}s")
         yield from ("--arrivals", model.arrivals.value)
+
+
+def _iter_connection_options(
+    ctx: click.Context, model: ClosedModel | OpenModel, system: System | None
+) -> Iterator[str]:
+    """Yield `--connections`, unless it is a default from the file that `load` would refuse. Raises UsageError."""
+    is_open = isinstance(model, OpenModel)
+    mode = load_options.choose_connection_mode(ctx, is_open=is_open)
+    uses_http = system is None or bool(system.tables.put.url)
+    if mode and is_open and uses_http:
+        yield from ("--connections", mode.value)
 
 
 def _iter_judge_options(ctx: click.Context, values: Mapping[str, Any], *, is_suite: bool) -> Iterator[str]:

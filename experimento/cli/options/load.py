@@ -13,6 +13,7 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
 from experimento.cli.options.requirements import outage, require
+from experimento.runs.records import ConnectionMode
 from experimento.workload.arrivals import LONGEST, Arrivals
 from experimento.workload.load import ClosedModel, OpenModel, make_open_model
 
@@ -29,6 +30,14 @@ arrivals = localized.option(
     default=Arrivals.CONSTANT.value,
     show_default=True,
     help=N_("En una carga por ritmo: a intervalos iguales, o como usuarios independientes (Poisson)."),
+)
+connections = localized.option(
+    "--connections",
+    type=Choice([mode.value for mode in ConnectionMode]),
+    help=N_(
+        "En una carga por ritmo: reutiliza las conexiones HTTP (keep), o las cambia para llegar a todas las réplicas "
+        "(replace). Por omisión las cambia, salvo con la propia suite."
+    ),
 )
 # The upper limit is the largest integer that a run can store.
 seed = common_options.number(
@@ -71,6 +80,7 @@ def load_options(
             help=duration_help,
         ),
         arrivals,
+        connections,
         seed,
         system_options.experiment,
         common_options.timeout,
@@ -115,6 +125,23 @@ def choose_arrival_option(ctx: click.Context, *, times_threads: bool = False) ->
     for name in select_typed_options(ctx, ignored):
         raise click.UsageError(_("--{option} requiere --rate.", option=name))
     return arrival_option
+
+
+def choose_connection_mode(ctx: click.Context, *, is_open: bool) -> ConnectionMode | None:
+    """Return the mode that the command line or the experiment file chooses; None for the default.
+
+    Raises UsageError if the command line's would be ignored.
+    """
+    if ctx.params["connections"] is None:
+        return None
+    mode = ConnectionMode(ctx.params["connections"])
+    if select_typed_options(ctx, ["connections"]):
+        described = ctx.params["described"]
+        if described and not described.tables.put.url:
+            raise click.UsageError(_("--connections solo vale para una petición HTTP ([put] url)."))
+        if mode is ConnectionMode.REPLACE and not is_open:
+            raise click.UsageError(_("--connections replace requiere una carga por ritmo."))
+    return mode
 
 
 def build_load_model(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:

@@ -59,6 +59,7 @@ _LINE = re.compile(r"\.py:\d+$")
 
 
 _Arrivals = Literal["constant", "poisson"]
+_Connections = Literal["keep", "replace"]
 _Part = Literal["main", "child", "group"]
 _Sigterm = Literal["top", "all"]
 _Harm = Literal["lost", "failed", "effect_twice"]
@@ -359,6 +360,7 @@ class Load(Table):
     rate: Rate | None = None
     duration: PositiveTime | None = None
     arrivals: Annotated[_Arrivals, any_case(*get_args(_Arrivals))] | None = None
+    connections: Annotated[_Connections, any_case(*get_args(_Connections))] | None = None
     shape: str | None = None
     replay: str | None = None
     seed: Count | None = None
