@@ -70,6 +70,9 @@ from experimento.stats.verdict import (
 Item = RequirementResult
 
 _UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
+# Fewer requests that opened a connection refute nothing. A load replaces so many in one second, unless it has paused
+# for a server with one thread, and then it may have caused their failures itself.
+_FEWEST_NEW_CONNECTIONS = 20
 _END = 2**63  # microseconds; later than any intended time
 
 
@@ -232,7 +235,7 @@ def _weigh_new_connections(item: Item, run: Run, measures: Measures, requirement
     # A balancer that goes round gives a bad replica more than its share of them: one in two, if it is one of three.
     failures_allowed = (1 - requirement.share) / requirement.share
     chance = binomial_p_value(passed, len(sample), max(0.0, 1 - failures_allowed))
-    if chance <= ALPHA and not is_latency:
+    if chance <= ALPHA and not is_latency and len(sample) >= _FEWEST_NEW_CONNECTIONS:
         return make_result(requirement, Verdict.NOT_MET, reason, observed=passed / len(sample), chance=chance)
     low = exact(passed, len(sample)).low
     item = {**item, "reason": reason, "low": low}

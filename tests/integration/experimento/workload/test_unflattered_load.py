@@ -87,6 +87,30 @@ def test_new_connections_that_fare_worse_decide_the_verdict(replicas, verdict):
     assert item["verdict"] == verdict
 
 
+@pytest.mark.parametrize(("opened", "verdict"), [(4, "inconclusive"), (19, "inconclusive"), (20, "not_met")])
+def test_a_handful_of_new_connections_cannot_refute_what_the_whole_load_meets(opened, verdict):
+    failing = range(100, 100 * opened + 1, 100)
+    run = make_run(2_400, fails=failing.__contains__, experiment="a")
+    records = [record._replace(new_connection=number in failing) for number, record in enumerate(run.records)]
+    run = replace(run, records=records, reconciliation=None, trails={})
+    assert summarize(run, [parse_requirement("service>=95%")])["verdict"] == verdict
+
+
+@pytest.mark.parametrize(
+    ("failing", "is_named"),
+    [
+        ((), False),
+        ((10, 11, 12), True),  # it began on a new connection
+        ((9, 10, 11), False),  # the service was already failing on an old one
+    ],
+)
+def test_the_option_is_named_if_an_error_begins_on_a_new_connection(failing, is_named):
+    run = make_run(100, fails=failing.__contains__, experiment="a", model="open", connections=20)
+    records = [record._replace(new_connection=number % 5 == 0) for number, record in enumerate(run.records)]
+    summary = summarize(replace(run, records=records), [parse_requirement("service>=80%")])
+    assert ("--connections keep" in render(summary, "text")) == is_named
+
+
 def test_replacements_pause_for_a_server_that_answers_a_connection_only_after_another_closes():
     turnover = Turnover()
     first, second = (AsyncMock(is_open=True, handshake=0.001, opened=1) for _connection in range(2))
