@@ -325,11 +325,7 @@ def _finish_start(
     lines += describe_unread_settings(WORK_DIR, get_user_environment())
     lines += describe_misspelt_settings(get_user_environment())
     if is_venv_moved():
-        lines.append(
-            _(
-                "Aviso: venv/ se creó en otra carpeta, y su activate y su pip apuntan allí. Bórrelo, y arranque de nuevo."
-            )
-        )
+        lines.append(_(MOVED_VENV))
     return "\n".join(lines)
 
 
