@@ -18,6 +18,7 @@ from celery_accounting.secret_patterns import (
     is_secret,
     is_secret_field,
 )
+from celery_accounting.shell_passwords import find_shell_passwords
 
 UNKNOWN = "\0"  # stands in a word for what the shell will expand; no real argument has this character
 OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
@@ -31,21 +32,28 @@ _SHELL_VARIABLE = re.compile(r"PWD=/|XDG_|DESKTOP_")  # named like credentials, 
 
 # What precedes a password in the arguments of each program. A space separates two arguments.
 _PASSWORD_OPTIONS = {
+    r"mysqladmin|mariadb-admin": r"-p(?! )|password ",
     r"mysql\w*|mariadb(?:-\w+)?|7za?": r"-p(?! )",  # in `mysql -p shop`, that is the database
     r"mongo\w*|sshpass|cqlsh|cypher-shell|rabbitmqadmin|login": r"-p ?",  # as in `docker login`
-    r"(?:redis|valkey)-(?:cli|benchmark)": r"-a |(?i:auth) ",
+    r"supervisor(?:ctl|d)|(?i:psexec)|rdesktop|couchbase-cli": r"-p ?",
+    r"plink|pscp|putty|nodetool": r"-pw ",
+    r"(?i:schtasks|taskkill)": r"/[pP] ",
+    r"(?:redis|valkey)-(?:cli|benchmark)": r"-a |(?i:auth|requirepass|masterauth) ",
     r"curl": r"(?:-[a-zA-Z]{0,8}?[uU] ?|--(?:proxy-)?user[ =])(?:(?=[^: ]+:\Z)|[^: ]*:)|-b ?(?=[^ ]+=)",
     r"https?|xh": r"-a ?[^: ]*:",
-    r"sqlcmd|bcp|mosquitto_[ps]ub|zip|unzip": r"-P ?",
+    r"etcdctl|lftp|smbclient|rpcclient|winexe": r"(?:-[uU] ?|--user[ =])[^:,% ]*[:,%]",
+    r"sqlcmd|bcp|isql|mosquitto_(?:[ps]ub|rr)|zip|unzip|ipmitool": r"-P ?",
+    r"openssl": r"-k ",
+    r"snmp(?:get|set|walk)": r"-[cAX] ",
     r"sqlplus": r"\w+/",
-    r"ldap(?:add|modify|delete|search)": r"-w ?",
+    r"ldap(?:add|modify|delete|search|passwd|whoami)": r"-w ?",
     r"ssh|scp|psql|mkdir": r"(?!)",  # nothing, even after another program: `sshpass -p secret ssh -p 22`
 }
 _PROGRAM = re.compile("|".join(f"({program})" for program in _PASSWORD_OPTIONS))
 _PASSWORD_PREFIXES = tuple(_PASSWORD_OPTIONS.values())
 _WORD_IN_TEXT = re.compile(r"""(?:[^\s'"\\;&|]|\\.|'[^'\n]*'|"(?:[^"\\\n]|\\.)*")+|[;&|\n]""")
 _PROGRAM_IN_TEXT = re.compile(rf"(?<![\w-])(?:{'|'.join(_PASSWORD_OPTIONS)}) (?:\\\n|.)*")
-_SEPARATORS = (";", "&", "|", "\n")
+_SEPARATOR = re.compile(r"[;&|\n]+")
 
 _OPTION = re.compile(r"-[a-zA-Z]|--[a-z][a-z-]*(?:=.*)?")
 _NAMED_OPTION = re.compile(r"(?!--(?:no|ask|skip|with|without|use)-)--?[\w.-]+(?<!-stdin)")  # not `--no-password`
@@ -65,6 +73,7 @@ _SECRETS_IN_WORD = (
     r"\Apass:(.+)",  # OpenSSL
 )
 _STRING_IN_CALL = re.compile(r"""(['"])[^'"]*\1[,)]+""")  # in `password='…')`, only the inside is secret
+_WORD_OR_VARIABLE = re.compile(r"[a-z]+|\$\w+|.*(?:\$[{(]|\{\w+\}|\*\*\*).*")
 _SNAKE_CASE = re.compile(r"[a-z]{1,15}(?:_[a-z]{1,15})+")
 _WEB_ADDRESS = re.compile(r"""https?://[^/\s]*(/[^\s?'"]*)""")
 
@@ -92,11 +101,23 @@ def _find_labelled_secrets(text: str) -> Iterator[tuple[int, int]]:
     yield from find_tokens(text)
     yield from find_address_tokens(text)
     yield from find_named_values(text)
+    yield from _find_passwords_in_commands(text)
+
+
+def _find_passwords_in_commands(text: str) -> Iterator[tuple[int, int]]:
+    """Yield the spans that a text's commands give to a program that is known to take a password there."""
+    yield from find_shell_passwords(text)
     for command in _PROGRAM_IN_TEXT.finditer(text) if " -" in text else ():
         words = list(_WORD_IN_TEXT.finditer(text, *command.span()))
         for position, start, end in _find_program_passwords([word[0] for word in words]):
             offset = words[position].start()
             yield offset + start, offset + end
+
+
+def list_command_passwords(command: str) -> list[str]:
+    """Return the passwords that a command spells out, if they could not be taken for another word elsewhere."""
+    values = (command[start:end].strip("'\"") for start, end in _find_passwords_in_commands(command))
+    return [value for value in values if len(value) >= DISTINCTIVE and not _WORD_OR_VARIABLE.fullmatch(value)]
 
 
 def holds_secret(text: str) -> bool:
@@ -156,7 +177,7 @@ def _find_program_passwords(words: Sequence[str]) -> Iterator[ArgumentSecret]:
     for position, word in enumerate(words):
         if position == password_position:
             continue
-        if word in _SEPARATORS:
+        if _SEPARATOR.fullmatch(word):
             prefix = ""
         elif program := _PROGRAM.fullmatch(word.rpartition("/")[2].removesuffix(".exe")):
             # In `curl http://web/login -u …` and `mysql -h mongo -p…`, the word is only an argument.
@@ -182,7 +203,7 @@ def _is_secret_argument(name: str, value: str) -> bool:
         return is_secret_field(name)
     if name.isupper():
         return is_secret_variable(name, value)
-    return name.endswith(("pass", "masterauth")) and name != "bypass"  # `--requirepass`, but not `--passengers`
+    return name.endswith("masterauth")
 
 
 def _find_in_word(word: str) -> Iterator[tuple[int, int]]:

@@ -13,20 +13,24 @@ from html.entities import codepoint2name
 MASK = "***"
 SHORTEST = 4  # characters; masking a shorter value would garble other text
 DISTINCTIVE = 8  # characters; a shorter secret is masked only as a whole word
+# The words for a secret, in English and Spanish. They also give it away in a sentence. `enclave` and `clavel` do not.
+SECRET_WORD = r"pass?word|passw|secret|creden[ct]ial|contrase|(?<!en)(?<!auto)clave(?!l)|llave(?!r)"  # noqa: S105
 _SECRET_NAME = re.compile(
-    r"pass(?:w|phrase|code)|secret|token|credential|authorization|cookie|session|signature|csrf|xsrf|jwt|bearer|apikey"
-    r"|contrase|(?<![a-z])(?:pass|pwd?|keys?|auth|sig|sid|pin|otp|clave|dsn|cvv|cvc|salt)(?![a-z])"
+    rf"{SECRET_WORD}|pass(?:phrase|code)|token|authorization|cookie|session|signature|csrf|xsrf|jwt|bearer|apikey"
+    r"|(?<![a-z])(?:pass|pwd?|pswd?|keys?|auth|sig|sid|pin|otp|dsn|cvv|cvc|salt)(?![a-z])"
+    r"|pswd|(?<!by)(?<!com)(?<!sur)pass$|(?<![a-z])(?<!en_)contra$"  # `dbpass`, but not `contra_entrega`
 )
-_NAME_HINT = re.compile(re.sub(r"\(\?<?!\[a-z\]\)", "", _SECRET_NAME.pattern))  # any such name, in a whole text
+_NAME_HINT = re.compile(re.sub(r"\(\?<?![^)]+\)|\$", "", _SECRET_NAME.pattern))  # any such name, in a whole text
 _SEPARATOR_HINT = re.compile(r"""[:=,>%'"]|--""")
 # Names that `is_secret` accepts, but whose values help to diagnose an error and open nothing.
 _HARMLESS_NAME = re.compile(
     r"(?:routing|primary|foreign|cache|sort|partition|idempotency|public)[_-]?keys?$|(?:max|total|num)[_-]?tokens$"
     r"|[_-](?:error|exception|warning|file|path|dir|type|count|length|timeout|ttl|enabled|required)$"
+    r"|(?:clave|llave)s?[_-]?(?:primaria|for[aá]nea)s?$"
 )
 # Names whose value is a secret even if it is a plain word, and those whose value fills the rest of the line.
 _PASSWORD_NAME = re.compile(
-    r"(?:pass(?:word|wd|phrase|code)|secret|api[_-]?key|contraseña|(?<![a-z])(?:pwd|pin|otp|cvv|cvc))$"
+    r"(?:pass(?:word|wd|phrase|code)|pasword|pswd|secret|api[_-]?key|contrase[ñn]a|(?<![a-z])(?:pwd|pin|otp|cvv|cvc))$"
 )
 _LINE_NAME = re.compile(r"(?:proxy-|http_)?authorization|(?:set-|http_)?cookie|pass(?:word|wd|phrase)|contraseña")
 JWT = re.compile(r"(?<![\w-])eyJ[\w-]{6,}\.[\w-]{6,}\.[\w-]*")
@@ -236,7 +240,7 @@ class _ValueReader:
         start = field.end()
         name = _to_snake_case(field["name"])
         if string:
-            is_lookup = name in ("key", "keys", "clave") and not _OPAQUE.match(text, string.end())
+            is_lookup = name in ("key", "keys", "clave", "llave") and not _OPAQUE.match(text, string.end())
             return None if is_lookup else self._read_string(string)
         if _MYSQL_FLAG.match(text, start):
             return None

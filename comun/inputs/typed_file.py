@@ -18,6 +18,7 @@ from urllib.parse import unquote, unquote_plus
 from pydantic import BaseModel, ConfigDict, PlainValidator, ValidationError
 from pydantic_core import ErrorDetails
 
+from celery_accounting.credentials import list_command_passwords
 from comun import secrets
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
@@ -229,6 +230,8 @@ class TypedFile:
         if "://" in expanded and (origin := re.match(r"([\w+.-]+://)(?:[^/?#]*@)?([^/?#]*)", expanded)):
             self._hosts.add(origin[1] + origin[2])
             self._literal_secrets += secrets.list_url_secrets(expanded)
+        if self.is_shell_source(key_path):  # the command may print its password when it fails
+            self._literal_secrets += list_command_passwords(text)
         key = str(key_path[-1])
         is_named = len(key_path) > 1 and key_path[-2] in _CREDENTIAL_TABLES and secrets.is_secret(key)
         if (is_named or key == "token") and "{" not in text:

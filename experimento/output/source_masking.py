@@ -17,12 +17,10 @@ from typing import NamedTuple
 
 from celery_accounting.credentials import OPAQUE, UNKNOWN, find_command_secrets
 from celery_accounting.masking import mask_mail_addresses, mask_message
-from celery_accounting.secret_patterns import DISTINCTIVE, MASK, is_lookup_key, is_secret_field
+from celery_accounting.secret_patterns import DISTINCTIVE, MASK, SECRET_WORD, is_lookup_key, is_secret_field
 from comun.secrets import mask
 from experimento.output.split_addresses import CONTEXT, mask_split_addresses
 
-_SECRET_WORD = re.compile(r"llave|clave|contrase|creden[ct]ial|secret|passw", re.IGNORECASE)
-_OTHER_NAME = re.compile(r"(?i:llave|clave|credencial|pasword|(?<![a-z])(?:pswd?|contra)$)|(?<!BY)PASS$")
 _LOOKUP_NAMES = ("key", "keys", "clave", "llave", "session")  # as often an entry or a connection as a credential
 _LOOKUP_CALLS = ("get", "getenv", "pop", "env", "config", "itemgetter", "attrgetter")  # they take a name first
 # Calls that take a credential by position: in any argument, or in any but the first.
@@ -41,7 +39,7 @@ _RANDOM_WORD = re.compile(
     r"(?=[A-Za-z+]{0,80}\d)(?=[\d+]{0,80}[A-Za-z])[A-Za-z\d+]{16,}|[\da-f]{8}(?:-[\da-f]{4}){3}-[\da-f]{12}"
 )
 _PASSWORD_LIKE = re.compile(r"(?=.{0,40}\d)(?=.{0,40}[^\W\d_])[^/%*]{7,}")  # `hunter2`, but not `sha256`
-_REST_AFTER_SECRET_WORD = re.compile(rf"((?:{_SECRET_WORD.pattern})\w*)\W.+", re.IGNORECASE)
+_REST_AFTER_SECRET_WORD = re.compile(rf"((?:{SECRET_WORD})\w*)\W.+", re.IGNORECASE)
 _TOKEN = re.compile(  # of a line that may be cut anywhere, so a string may lack its closing quote
     r"""(?P<comment>#.*)|(?P<string>(?:(?<!\w)(?i:[rbfu]{0,2})|(?="))"""  # the quote of "it's" opens none
     r"""(?P<quote>"{3}|'{3}|["'])(?:\\.|[^\\])*?(?:(?P=quote)|\\?$))"""
@@ -158,7 +156,7 @@ def _include_secret_variables(tree: ast.AST, literals: Iterable[_Literal]) -> li
 def _name_secret_children(node: ast.AST) -> dict[ast.AST | None, str]:
     """Return the children that hold a credential, each with the name that says so."""
     names = {value: _get_name(label) for label, value in _list_labelled_values(node)}
-    secret_names = {value: name for value, name in names.items() if _is_secret_name(name)}
+    secret_names = {value: name for value, name in names.items() if is_secret_field(name)}
     if isinstance(node, ast.Call):
         secret_names |= dict.fromkeys(_list_secret_arguments(node), "password")
     elif isinstance(node, ast.List | ast.Tuple):  # may be a command, such as `["mysql", "-p…"]`
@@ -173,7 +171,7 @@ def _list_labelled_values(node: ast.AST) -> Iterable[tuple[ast.AST | None, ast.A
     match node:
         case ast.Assign(targets, value):
             names = [name for target in targets for name in getattr(target, "elts", [target])]
-            pairs = [(name, value) for name in names if _is_secret_name(_get_name(name))]
+            pairs = [(name, value) for name in names if is_secret_field(_get_name(name))]
         case ast.AnnAssign() | ast.AugAssign() | ast.NamedExpr():
             pairs = [(node.target, node.value)]
         case ast.keyword():
@@ -213,7 +211,7 @@ def _list_secret_arguments(call: ast.Call) -> list[ast.expr]:
     """Return the arguments that may be a credential because of the function that takes them."""
     name = _get_name(call.func)
     owner = _get_name(call.func.value) if isinstance(call.func, ast.Attribute) else ""
-    if _is_secret_name(name) or _LOGIN_CALL.search(f"{owner}.{name}"):
+    if is_secret_field(name) or _LOGIN_CALL.search(f"{owner}.{name}"):
         return call.args
     if _CONNECTING_CALL.search(f"{owner}.{name}"):  # a number is a port
         return [argument for argument in call.args[1:] if not isinstance(getattr(argument, "value", None), int)]
@@ -231,10 +229,6 @@ def _get_name(node: ast.AST | None) -> str:
         case ast.Subscript(_, inner) | ast.Call(_, [inner, *_]) | ast.Call(inner, []):
             return _get_name(inner)
     return ""
-
-
-def _is_secret_name(name: str) -> bool:
-    return is_secret_field(name) or bool(_OTHER_NAME.search(name))
 
 
 def _is_lookup_name(parent: ast.AST, child: ast.AST) -> bool:
@@ -303,7 +297,7 @@ def _introduces_secret(token: re.Match[str]) -> bool:
     """Return whether a token names a credential, or a call that takes one."""
     if token["string"]:
         name = token["string"].strip("\"'")
-        return bool(_FIELD_NAME.fullmatch(name)) and _is_secret_name(name)
+        return bool(_FIELD_NAME.fullmatch(name)) and is_secret_field(name)
     if not token["name"]:
         return False
     following = token.string[token.end() : token.end() + CONTEXT].lstrip()
@@ -311,7 +305,7 @@ def _introduces_secret(token: re.Match[str]) -> bool:
         return True
     name = token["name"].rpartition(".")[2]
     is_lookup = name in _LOOKUP_NAMES and (following.startswith((",", ")", "]")) or re.match("= ?lambda", following))
-    return _is_secret_name(name) and not is_lookup
+    return is_secret_field(name) and not is_lookup
 
 
 def _mask_tokens(line: str, known: _KnownSecrets, *, is_secret: bool) -> str:
@@ -369,7 +363,7 @@ def _mask_words(text: str, known: _KnownSecrets) -> str:
         word = match[0]
         is_password = follows_secret_name and _PASSWORD_LIKE.fullmatch(word)
         name = word.rstrip(":.")
-        follows_secret_name |= bool(_FIELD_NAME.fullmatch(name)) and _is_secret_name(name)
+        follows_secret_name |= bool(_FIELD_NAME.fullmatch(name)) and is_secret_field(name)
         return MASK if is_password or word in known.words or OPAQUE.fullmatch(word) else word
 
     return _WORD.sub(mask_word, text)

@@ -4,12 +4,11 @@ import re
 from collections.abc import Mapping
 
 from comun.inputs.variables import Escape, Lookup, choose_body_escape, escape_for_url, substitute
+from experimento.runs.file_entries import COMMAND_KEYS
 from experimento.supervision import windows
 from experimento.system.file import cmd_shell, shell
 
-SHELL_KEYS = {("put", "command"), ("put", "prepare"), ("witness", "command")}
-SHELL_KEYS |= {("process", key) for key in ("start", "stop", "kill", "exec")}
-SHELL_KEYS |= {("fault", "inject"), ("fault", "undo"), ("fault", "confirm_command"), ("monitor", "command")}
+SHELL_KEYS = {tuple(key.split(".")) for key in COMMAND_KEYS}
 BODIES = (("put", "body"), ("setup", "body"))
 _FILLED = {"url", "token", "headers", "cookies", "body", "form"}  # keys of a request that take `{placeholders}`
 

@@ -1,33 +1,28 @@
 """Record an experiment file for `run.json`: each key as it was written, masked, in one spelling."""
 
 import hashlib
-import json
 import re
-import shlex
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import urlsplit
 
 from pydantic import BaseModel
 
-from celery_accounting.credentials import find_command_secrets, holds_secret, is_secret_variable
+from celery_accounting.credentials import is_secret_variable
 from celery_accounting.secret_patterns import is_secret_field
 from comun.inputs.variables import REFERENCE, VARIABLE, substitute
-from comun.secrets import MASK, is_url, mask
+from comun.secrets import MASK, is_url
 from comun.text import clean
+from experimento.runs.file_entries import mask_command, mask_entry_value, parse_collection
 from experimento.runs.models import FileEntry
 from experimento.system.file.schema import Experiment
 
 _LONGEST = 1_000  # characters of a value; a digest stands for the rest
 _NAMED_TABLES = ("fault", "process")  # the other repeated tables are told apart by their position
-_DATA_KEYS = ("headers", "body", "form", "files", "parts", "args", "kwargs", "where")
-_LOGIN_KEYS = ("setup.body", "setup.form", "setup.parts")  # the user's name is a credential too
 _SUITE = "SUITE_"  # variables that only locate the suite, which a temporary one does anew for each run
 _USUAL_STATUS = {"url": [200, 201, 202, 204], "command": [0]}
 _QUANTITY = re.compile(r"\d{1,5}(?:[.,]\d{1,3})?(?:[a-zµ/%]{1,4})?")  # a port, a count or a time
-_TOKEN = re.compile(r"(?<![\w-])(?=[\w-]{8})(?=[\w-]{0,80}?(?:[A-Za-z]\d{1,80}[A-Za-z]|\d[A-Za-z]{1,80}\d))[\w-]+")
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +126,7 @@ class _Recorder:
     def _mask_defaults(self, text: str) -> str:
         """Mask the default in `${PASSWORD:-secret}`, and in `--token ${T:-secret}`."""
         with_defaults = substitute(text, lambda _reference: None)
-        masked = self._mask_text(with_defaults, may_be_command=True)
+        masked = mask_command(with_defaults, self.secrets)
 
         def mask_default(variable: re.Match[str]) -> str:
             name, default = variable.groups("")
@@ -146,56 +141,15 @@ class _Recorder:
         if value is None:
             return ""
         if name == "body" and isinstance(value, str):
-            with suppress(ValueError, RecursionError):
-                value = parsed if isinstance(parsed := json.loads(value), dict | list) else value
+            value = parse_collection(value)
         if name == "headers":
             value = {header.lower(): content for header, content in value.items()}
 
-        is_secret = name in ("token", "cookies") or key in _LOGIN_KEYS
-        masked = self._mask_value(value, is_data=name in _DATA_KEYS, is_secret=is_secret)
-        if isinstance(masked, str):
-            text = masked
-        elif isinstance(masked, float):
-            text = str(masked).removesuffix(".0")
-        else:
-            text = json.dumps(masked, ensure_ascii=False, sort_keys=True, default=str)
+        text = mask_entry_value(key, value, self.secrets)
         if len(text) <= _LONGEST:
             return clean(text, _LONGEST)
         digest = hashlib.sha256(text.encode(errors="replace")).hexdigest()[:12]
         return f"{clean(text, _LONGEST)} {digest}"
-
-    def _mask_value(self, value: Any, *, is_data: bool, is_secret: bool) -> Any:
-        if isinstance(value, Mapping):
-            names_secret = is_secret_field(str(value.get("name", ""))[-80:])  # as in `{name = "pin", content = "…"}`
-            masked = {}
-            for name, inner in value.items():
-                is_named = is_secret_field(name) or (names_secret and name != "name")
-                masked[name] = self._mask_value(inner, is_data=is_data, is_secret=is_secret or is_named)
-            return masked
-        if isinstance(value, list | tuple):
-            return [self._mask_value(inner, is_data=is_data, is_secret=is_secret) for inner in value]
-        if is_secret and not isinstance(value, bool):
-            return MASK
-        if not isinstance(value, str):
-            return value
-        text = self._mask_text(value, may_be_command=not is_data)
-        if is_data:
-            is_one_secret = MASK not in text and holds_secret(text)
-            return MASK if is_one_secret else _TOKEN.sub(MASK, text)
-        address, mark, query = text.partition("?")
-        return address + mark + _TOKEN.sub(MASK, query) if "://" in address else text
-
-    def _mask_text(self, text: str, *, may_be_command: bool) -> str:
-        words = _split_words(text) if may_be_command else []
-        arguments = [words[position][start:end] for position, start, end in find_command_secrets(words)]
-        return mask(text, [*self.secrets, *arguments])
-
-
-def _split_words(command: str) -> list[str]:
-    try:
-        return shlex.split(command)
-    except ValueError:  # it is no POSIX command, or has a here-document
-        return command.split()
 
 
 def _iter_texts(value: Any) -> Iterator[str]:

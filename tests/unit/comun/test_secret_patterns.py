@@ -27,8 +27,9 @@ SECRET_NAMES = (
     *("X-Api-Key", "APIKEY", "AWS_SECRET_ACCESS_KEY", "access_token", "credentials", "Cookie", "sessionid", "sid"),
     *("signature", "sig", "csrf", "XSRF-TOKEN", "jwt", "bearer", "auth", "pin", "otp", "cvv", "cvc", "salt"),
     *("SENTRY_DSN", "contraseña", "CLAVE", "privateKey", "keys"),
+    *("llave", "apiLlave", "credenciales", "pswd", "pasword", "contra", "DBPASS"),
 )
-OTHER_NAMES = ("user", "monkey", "author", "shipping", "design", "HOME", "keyboard")
+OTHER_NAMES = ("user", "monkey", "author", "shipping", "design", "HOME", "keyboard", "llavero", "contra_entrega")
 MASKED = [
     # Python and JSON
     (
