@@ -57,6 +57,11 @@ def read_text(path: Path, limit: int = STORED_LIMIT) -> str:
         return read_bytes(path, limit).decode()
 
 
+def read_path(path: Path) -> Path:
+    """Read a regular file that holds a path, which need not be UTF-8. Raises as `read_bytes` does."""
+    return Path(read_bytes(path).decode(errors="surrogateescape"))
+
+
 def read_json(path: Path, limit: int = STORED_LIMIT) -> Any:
     """Read a regular JSON file. Raises as `read_bytes` does, ValueError and RecursionError."""
     with refuse_if_out_of_memory(path):
@@ -77,13 +82,17 @@ def read_state(path: Path) -> Any:
         raise FileNotFoundError(errno.ENOENT, exc.cause, str(path)) from exc
 
 
-def replace(path: Path, text: str) -> None:
-    """Atomically replace `path` with a file that contains `text`. Raises OSError."""
+def replace(path: Path, text: str, *, errors: str = "backslashreplace") -> None:
+    """Atomically replace `path` with a file that contains `text`. Raises OSError.
+
+    A byte that is not UTF-8, as in a path or an argument, is written as its escape, which JSON reads back.
+    With `errors="surrogateescape"` it is written as it was.
+    """
     temporary = path.with_name(f"{path.name}.{os.getpid()}.new")
     temporary.unlink(missing_ok=True)
     try:
         with open_bytes(temporary, "xb") as file:
-            file.write(text.encode())
+            file.write(text.encode(errors=errors))
         rename_over(temporary, path)
     except BaseException:
         temporary.unlink(missing_ok=True)

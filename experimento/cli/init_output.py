@@ -69,7 +69,7 @@ def write_secrets(path: Path, text: str) -> None:
 def write_file(path: Path, text: str) -> None:
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        files.replace(path, text)
+        files.replace(path, text, errors="surrogateescape")
     except OSError as exc:
         raise ConfigurationError(files.describe_error(exc)) from exc
 

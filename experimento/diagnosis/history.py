@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from pydantic import TypeAdapter
+from pydantic_core import PydanticSerializationError
 
 from comun import files
 from comun.errors import ConfigurationError
@@ -33,7 +34,10 @@ def write_report(folder: Path, report: DiagnosisReport) -> None:
 
 def render_json(report: DiagnosisReport) -> str:
     """Render a diagnosis as in `diagnosis.json`."""
-    return _REPORT.dump_json(report, indent=1).decode() + "\n"
+    try:
+        return _REPORT.dump_json(report, indent=1).decode() + "\n"
+    except PydanticSerializationError:  # a path that is not UTF-8, which `json` escapes and reads back
+        return json.dumps(_REPORT.dump_python(report, mode="json"), indent=1) + "\n"
 
 
 def find_latest_folder(out: Path) -> Path | None:

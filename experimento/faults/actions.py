@@ -116,7 +116,7 @@ def verdict(configuration: Configuration = None) -> int:
     if state.failure or state.pointer is None:
         raise SuiteError(_("no se pudo hacer: {why}", why=state.failure))
     scope = FaultScope.of(configuration)
-    run = run_folder.read_run(Path(files.read_text(state.pointer)))
+    run = run_folder.read_run(files.read_path(state.pointer))
     fault_run = measure_fault(
         scope.fault(state.fault), run, scope, (state.injected, state.undone), back=state.back, steady=state.steady
     )
@@ -142,7 +142,7 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
         return is_current and pointer.exists()
 
     def has_started() -> bool:
-        return has_run() and has_records(Path(files.read_text(pointer)))
+        return has_run() and has_records(files.read_path(pointer))
 
     with state.step():
         if configuration is not None:  # a direct call would not learn that the load has failed
@@ -243,7 +243,7 @@ def repeat(
             return times
 
         actions = detection.FaultActions(hold, undo, lambda: state.is_loading, watch.get_span)
-        folder = Path(files.read_text(state.pointer))
+        folder = files.read_path(state.pointer)
         state.injected, state.undone = detection.run_detection(
             scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
         )

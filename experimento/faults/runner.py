@@ -130,7 +130,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         messages = rollback.replay(sandbox.var_dir, experiments=False)
         fault_events.record_missing_ends(sandbox.var_dir)  # before printing, which fails on a closed terminal
         with suppress(OSError, ValueError):  # the load may not have started
-            _record_fault(Path(files.read_text(folder / "folder")), fault, load)
+            _record_fault(files.read_path(folder / "folder"), fault, load)
         for message in messages:
             echo(message)
     try:
@@ -141,7 +141,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
     if errors := list_errors(entries):
         return FaultRun(fault, failed=tuple(errors), output=output.name)
     try:
-        run_path = Path(files.read_text(folder / "folder"))
+        run_path = files.read_path(folder / "folder")
         run = run_folder.read_run(run_path)
         scope = FaultScope.of_file(sandbox.settings, path)
         fault_run = measure_fault(
@@ -197,7 +197,7 @@ def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: Fault
         while engine.poll() is None:
             _wait_briefly(engine)
             with suppress(OSError, SuiteError):  # the load has not started yet
-                observations = detection.read_observations(Path(files.read_text(folder / "folder")))
+                observations = detection.read_observations(files.read_path(folder / "folder"))
                 if observations and (finished := observations["repetitions"]):
                     # Without a terminal each change is a new line, so the time counts down once per repetition.
                     remaining = estimate_end(observations, load) - (

@@ -55,7 +55,7 @@ class ExperimentState:
         self.injection = injection
         if self.pointer is not None:
             with suppress(OSError):  # it must not prevent the undo; a run without the file is judged with more doubt
-                records.write_document(Path(files.read_text(self.pointer)) / INJECTION, injection)
+                records.write_document(files.read_path(self.pointer) / INJECTION, injection)
 
     @contextmanager
     def step(self) -> Iterator[None]:

@@ -180,7 +180,7 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
         return Proof(trial, played.fault.name, error="; ".join(played.failed))
     accounting = played.result.summary["accounting"]
     requests = played.result.summary["requests"]
-    run_folder = Path(files.read_text(folder / played.fault.name / "folder"))
+    run_folder = files.read_path(folder / played.fault.name / "folder")
     outcomes = load_counts(accounting)
     duplicates = accounting["duplicated"]["count"]
     counts = {

@@ -1,6 +1,7 @@
 """Request records (`records*.jsonl`, one line per intended request), and file access for run folders."""
 
 import json
+import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager, suppress
@@ -36,6 +37,7 @@ VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences i
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _ENCODER = json.JSONEncoder(ensure_ascii=False)  # `json.dumps` would make one for each record
 _LINES_PER_CHECK = 1_000  # between checks of the free memory
+_SURROGATE = re.compile("[\ud800-\udfff]")  # a byte that is not UTF-8, as in a path
 _LONG_LINE = 500  # bytes
 _NO_RECORD = N_("{path}, línea {number}: no es un registro ({why})")
 GATEWAY_ERRORS = (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT)  # the application may have accepted the request
@@ -252,9 +254,12 @@ def find_folder(path: Path) -> Path:
 
 def write_document(path: Path, document: Mapping[str, Any]) -> None:
     """Write a JSON file. PLAN and RECONCILIATION store messages as codes, to be read in any language."""
-    if path.name in (PLAN, RECONCILIATION):
-        document = stored_messages.encode(dict(document))
-    files.replace(path, json.dumps(document, ensure_ascii=False, indent=1) + "\n")
+    has_messages = path.name in (PLAN, RECONCILIATION)
+    encoded = stored_messages.encode(dict(document)) if has_messages else document
+    text = json.dumps(encoded, ensure_ascii=False, indent=1)
+    if has_messages:  # their models refuse a surrogate, so store the text of its escape
+        text = _SURROGATE.sub(lambda match: rf"\\u{ord(match[0]):x}", text)
+    files.replace(path, text + "\n")
 
 
 def read_model(path: Path, model: type[T]) -> T | None:

@@ -104,7 +104,7 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
         text = CONFIGURATION.format(
             socket=_quote(broker.socket), port=port, password=broker.password, directory=_quote(data), fsync=fsync
         )
-        files.replace(broker.configuration, text)
+        files.replace(broker.configuration, text, errors="surrogateescape")
     except OSError as exc:
         raise SuiteError(_("No se puede preparar el broker: {what}.", what=files.describe_error(exc))) from exc
     return broker

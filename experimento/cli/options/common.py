@@ -1,8 +1,10 @@
 """Options shared by several commands: those of a load, and those that name a suite's files."""
 
+import re
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 import click
 
@@ -51,6 +53,7 @@ lockstep = localized.option(
 url = localized.option(
     "--url",
     metavar="URL",
+    callback=lambda _ctx, _param, text: text and _quote_raw_bytes(text),
     help=N_("URL de destino; por omisión, la de la suite que está en marcha en este equipo."),
 )
 timeout = localized.option(
@@ -72,6 +75,11 @@ out = localized.option(
     show_default=True,
     help=N_("Carpeta en la que se guardan las ejecuciones."),
 )
+
+
+def _quote_raw_bytes(address: str) -> str:
+    """Percent-encode the bytes that are not UTF-8, as curl does. The server gets what was typed."""
+    return re.sub("[\udc80-\udcff]", lambda byte: quote(byte[0], errors="surrogateescape"), address)
 
 
 def parse_window(text: str) -> Window:
