@@ -142,6 +142,11 @@ def _print_version(ctx: click.Context, _param: click.Parameter, is_given: bool) 
 )
 def main() -> None:
     """Dispatch to a subcommand."""
+    from experimento.runs.exports import note_redirected_output  # noqa: PLC0415 `--help` starts faster without it
+
+    ctx = click.get_current_context()
+    if ctx.invoked_subcommand not in ("up", "broker"):  # they check VAR_DIR before anything is written there
+        ctx.with_resource(note_redirected_output())
 
 
 def _print_error(message: str) -> None:

@@ -20,6 +20,7 @@ from experimento.cli.unread_settings import describe_settings_of_other_terminal
 from experimento.exits import Exit
 from experimento.output.progress import ProgressBar
 from experimento.output.terminal import echo, make_painter
+from experimento.runs.exports import note_redirected_output
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.outage import DeclaredOutage
 from experimento.supervision import running
@@ -168,7 +169,8 @@ def make_command(run_test: Callable[[AvailabilityTest], Exit], threads: int, req
     @common_options.out
     @localized.lang
     def command(**options: Any) -> Exit:
-        return run_test(AvailabilityTest(**options))
+        with note_redirected_output():
+            return run_test(AvailabilityTest(**options))
 
     return command
 

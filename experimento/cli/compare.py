@@ -13,6 +13,7 @@ from comun import files
 from comun.errors import AccessDenied, ConfigurationError
 from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, _, use_language
+from comun.inputs.text_reader import decode_line
 from comun.quoting import join_masked
 from comun.reasons import reason
 from comun.text import clean
@@ -25,7 +26,7 @@ from experimento.comparison.comparability import Aspect
 from experimento.comparison.folder import read_history
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes
 from experimento.comparison.judged import JudgedSides, judge_sides
-from experimento.comparison.page import render_page, summarize_page
+from experimento.comparison.page import render_page, shows_commands, summarize_page
 from experimento.comparison.repetition import MIN_RUNS
 from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
 from experimento.comparison.two_runs import Change, find_undecided
@@ -36,8 +37,9 @@ from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
 from experimento.output.terminal import echo, make_painter, measure_width, shorten_path
 from experimento.reports import formats as report
-from experimento.reports.provenance import advise_reading_edits
+from experimento.reports.provenance import advise_reading_commands, advise_reading_edits
 from experimento.runs import records
+from experimento.runs.file_entries import read_entries
 from experimento.runs.run_folder import Run
 
 _LONGEST = 4_000  # maximum characters per message
@@ -153,15 +155,19 @@ def command(
     _warn_partly_read(all_runs)
     _warn_broken(all_runs)
 
+    title = decode_line(title.encode(errors="surrogateescape"))  # a terminal may send Windows-1252
     render_html = partial(
         render_page, omission=omission, command=_spell_command(), title=title, is_test_declared=Aspect.LOAD in changed
     )
     if form == "text" and out is None:
         _print_with_page(comparisons, render_html, runs[-1], shows_all=shows_all)
-    else:
-        _write_report(_render(comparisons, render_html, form), form, out)
-        if form == "html" and (advice := _advise_reading_edits(comparisons)):
+    elif form == "html":
+        judged = _judge_all(comparisons)
+        _write_report(render_html(judged), form, out)
+        for advice in _list_reading_advice(judged):
             echo(advice, err=True)
+    else:
+        _write_report(_render(comparisons, form), form, out)
     codes = {_decide_exit(comparison) for comparison in comparisons}
     if Exit.NOT_MET in codes:
         return Exit.NOT_MET
@@ -206,11 +212,13 @@ def _save_page(comparisons: Sequence[RunComparison], render_html: PageRenderer, 
     except ConfigurationError as exc:  # a stored requirement that this release cannot read
         return _("Aviso: {warning}", warning=exc)
     location = _("Página del antes y el después: {path}", path=shorten_path(path))
-    return "\n".join(filter(None, [*summarize_page(judged), _advise_reading_edits(comparisons), location]))
+    return "\n".join([*summarize_page(judged), *_list_reading_advice(judged), location])
 
 
-def _advise_reading_edits(comparisons: Sequence[RunComparison]) -> str:
-    return advise_reading_edits(run.plan.get("made_with", {}) for comparison in comparisons for run in comparison.runs)
+def _list_reading_advice(tests: Sequence[JudgedSides]) -> list[str]:
+    about_edits = advise_reading_edits(judged.run.plan.get("made_with", {}) for test in tests for judged in test.runs)
+    about_commands = advise_reading_commands() if shows_commands(tests) else ""
+    return [advice for advice in (about_edits, about_commands) if advice]
 
 
 def _judge_all(comparisons: Sequence[RunComparison]) -> list[JudgedSides]:
@@ -221,7 +229,7 @@ def _describe_fault(comparison: RunComparison) -> str:
     """Return what a fault does: the command that the file gave, or the title of a built-in fault; "" if unknown."""
     plan = comparison.runs[-1].plan
     name = plan["fault"]["name"] if "fault" in plan else comparison.fault_name
-    for entry in plan.get("experiment_file", ()):
+    for entry in read_entries(plan):
         if (entry["key"], entry.get("item")) == ("fault.inject", name):
             return entry["value"]
     is_built_in = "fault" in plan or "experiment" not in plan
@@ -233,9 +241,7 @@ def _spell_command() -> str:
     return f"{language.command()} {join_masked(*sys.argv[1:])}"
 
 
-def _render(comparisons: Sequence[RunComparison], render_html: PageRenderer, form: str) -> str:
-    if form == "html":
-        return render_html(_judge_all(comparisons))
+def _render(comparisons: Sequence[RunComparison], form: str) -> str:
     render = comparison_report.FORMATS[form]
     texts = {comparison.fault_name: render(*comparison.names, comparison.figures) for comparison in comparisons}
     if form == "json" and list(texts) != [NO_FAULT]:

@@ -4,7 +4,7 @@ import json
 import os.path
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import PureWindowsPath
 from typing import Any, NamedTuple
 
@@ -15,9 +15,11 @@ from comun.text import clean
 from experimento.comparison import comparability
 from experimento.comparison.comparability import Aspect, format_value, get_provenance, is_suite_tested, read_aspect
 from experimento.comparison.key_classes import KeyClass, classify, find_class
+from experimento.comparison.system_files import iter_uncompared_files, list_changed_files, list_digests
 from experimento.runs.edits import lacks_named_files
 from experimento.runs.events import EventKind
-from experimento.runs.models import FileEntry, Provenance, SystemFiles
+from experimento.runs.file_entries import COMMAND_KEYS, UNKNOWN_VALUE, differ_only_in_masks, read_entries
+from experimento.runs.models import FileEntry, Provenance
 from experimento.runs.run_folder import Run
 
 _ABSENT = "—"
@@ -25,7 +27,7 @@ _LONGEST = 100  # characters of a value
 _CONTEXT = 30  # characters that a shortened value keeps before its first difference
 _MODEL = "RECEPTOR_MODEL"
 _AVAILABILITY = "RECEPTOR_AVAILABILITY"
-_MONITOR_TIMING_KEYS = {"monitor.period", "monitor.timeout", "monitor.poll"}
+_MONITOR_SOURCE_KEYS = ("monitor.log", "monitor.command", "monitor.url", "monitor.target")
 _REQUEST_FILE_KEYS = ("put.body_file", "put.files", "put.parts", "setup.body_file", "setup.files", "setup.parts")
 # The program of a command, or the script that it gives to an interpreter.
 _SCRIPT = re.compile(
@@ -56,7 +58,9 @@ class Differences:
     of_system: list[Difference]  # the change under test
     files: list[str]  # the system's files, or the suite's edited ones, that were changed, added or removed
     unrecorded: list[str]  # translated noun phrases for what some run did not record
-    is_only_monitor_timing: bool = False  # nothing of the system differs but `period`, `timeout` or `poll`
+    is_only_monitor_timing: bool = False  # nothing of the system differs but `period`
+    uncompared: list[str] = field(default_factory=list)  # translated phrases: files, and why they were not compared
+    has_commands: bool = field(default=False, compare=False)  # some difference quotes a command
 
 
 class _Subject(NamedTuple):
@@ -83,21 +87,23 @@ class _Change(NamedTuple):
 def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differences:
     """Return the differences between two sides. A value that a run did not record is no difference."""
     runs = [*before, *after]
-    files = sorted({*_list_changed_files(runs), *map(clean, comparability.list_edited_files(runs))})
+    files = sorted({*list_changed_files(runs), *map(clean, comparability.list_edited_files(runs))})
     changes = [change for read in _READERS for change in _iter_changes([read(run) for run in runs])]
     changes += _iter_code_changes(runs, len(before), has_files=bool(files))
     changes += _iter_test_file_changes(runs, files)
 
     distinct = [change for change in changes if not _is_redundant(change, changes, runs)]
-    of_test = [change for change in distinct if _decide_class(change.subject, runs) is KeyClass.TEST]
-    of_system = [change for change in distinct if _decide_class(change.subject, runs) is KeyClass.SYSTEM]
+    of_test = [change for change in distinct if _decide_class(change.subject, distinct, runs) is KeyClass.TEST]
+    of_system = [change for change in distinct if _decide_class(change.subject, distinct, runs) is KeyClass.SYSTEM]
     system_keys = {change.subject.key for change in of_system}
     return Differences(
         [_describe(change, len(before)) for change in of_test],
         [_describe(change, len(before)) for change in of_system],
         files,
         _list_unrecorded(runs),
-        is_only_monitor_timing=bool(system_keys) and system_keys <= _MONITOR_TIMING_KEYS and not files,
+        is_only_monitor_timing=system_keys == {"monitor.period"} and not files,
+        uncompared=[*map(clean, iter_uncompared_files(runs))],
+        has_commands=any(change.subject.key in (*COMMAND_KEYS, "ALERT_COMMAND") for change in (*of_test, *of_system)),
     )
 
 
@@ -115,8 +121,13 @@ def _list_known(texts: Sequence[str | None]) -> list[str]:
     return list(dict.fromkeys(text for text in texts if text is not None))
 
 
-def _decide_class(subject: _Subject, runs: Sequence[Run]) -> KeyClass:
+def _decide_class(subject: _Subject, changes: Sequence[_Change], runs: Sequence[Run]) -> KeyClass:
     key_class = classify(subject.key)
+    if subject.key.startswith("monitor.") and not any(map(_list_fault_names, runs)):
+        return KeyClass.NONE  # a load without a fault does not read the monitor
+    if key_class is KeyClass.MONITOR:
+        has_other_source = any(change.subject.key in _MONITOR_SOURCE_KEYS for change in changes)
+        return KeyClass.SYSTEM if has_other_source else KeyClass.TEST
     if key_class is KeyClass.TARGET:
         was_hit = any(_get_fault_argument(run, "process") == subject.item for run in runs)
         return KeyClass.TEST if was_hit else KeyClass.SYSTEM
@@ -133,8 +144,14 @@ def _is_redundant(change: _Change, changes: Sequence[_Change], runs: Sequence[Ru
     if change.subject.key == _MODEL:
         simulations = {_read_simulation(run) for run in runs}
         return len(simulations) == 1 and None not in simulations
+    if change.subject.key in COMMAND_KEYS and _is_masked_otherwise(_list_known(change.texts)):
+        return True
     causes = _CONSEQUENCES.get(change.subject.key, ())
     return any(other.subject.key in causes for other in changes)
+
+
+def _is_masked_otherwise(commands: Sequence[str]) -> bool:
+    return _ABSENT not in commands and differ_only_in_masks(commands)
 
 
 def _describe(change: _Change, split: int) -> Difference:
@@ -193,19 +210,21 @@ def _read_file(run: Run) -> _Values | None:
         return None
     values = {}
     has_one_fault = len(_list_fault_names(run)) == 1
-    for entry in _list_used_entries(run):
+    for entry in list_used_entries(run):
         key = entry["key"]
         item = entry.get("item", "")
         table, _dot, name = key.rpartition(".")
         is_the_fault = table == "fault" and has_one_fault  # it is compared with the other side's, whatever their names
         label = _label_item(table, name, item) if item else f"[{table}] {name}"
-        values[_Subject(key, "" if is_the_fault else item)] = _Value(label, _get_used_text(entry) or _ABSENT)
+        text = _get_used_text(entry) or _ABSENT
+        values[_Subject(key, "" if is_the_fault else item)] = _Value(label, None if text == UNKNOWN_VALUE else text)
     return values
 
 
-def _list_used_entries(run: Run) -> list[FileEntry]:
+def list_used_entries(run: Run) -> list[FileEntry]:
+    """Return the masked entries of a run's file, without the faults that it did not inject."""
     faults = _list_fault_names(run)
-    entries = run.plan.get("experiment_file", ())
+    entries = read_entries(run.plan)
     return [entry for entry in entries if not entry["key"].startswith("fault.") or entry.get("item") in faults]
 
 
@@ -306,7 +325,7 @@ def _iter_code_changes(runs: Sequence[Run], split: int, *, has_files: bool) -> I
     is_unexplained = len(_list_known(digests)) > 1 and not (has_files or has_other_commit)
 
     sides = (runs[:split], runs[split:])
-    is_mixed = any(_list_changed_files(side) or comparability.list_edited_files(side) for side in sides)
+    is_mixed = any(list_changed_files(side) or comparability.list_edited_files(side) for side in sides)
     if is_mixed:  # as when one of three runs "before" already had the edit
         yield _Change(_Subject("run.made_with.code"), _("código"), _name_file_versions(runs))
     elif is_unexplained:
@@ -323,37 +342,22 @@ def _name_file_versions(runs: Sequence[Run]) -> list[str | None]:
     """Return the same name for the runs that have the same files."""
 
     def has_same_files(first: Run, second: Run) -> bool:
-        return not (_list_changed_files([first, second]) or comparability.list_edited_files([first, second]))
+        return not (list_changed_files([first, second]) or comparability.list_edited_files([first, second]))
 
     twins = [next(str(index) for index, other in enumerate(runs) if has_same_files(run, other)) for run in runs]
     return comparability.name_variants(twins)
 
 
-def _list_changed_files(runs: Sequence[Run]) -> list[str]:
-    """Return the own system's files that differ. One that any run left out, such as its output, is none of them."""
-    recorded = [run.plan["system_files"] for run in runs if "system_files" in run.plan]
-    left_out = {name for files in recorded for name in files["left_out"]}
-    left_out_folders = tuple(f"{name}/" for name in left_out)
-    names = {name for files in recorded for name in files["digests"] if not name.startswith(left_out_folders)}
-    return [name for name in names - left_out if len(_list_known([_get_digest(files, name) for files in recorded])) > 1]
-
-
-def _get_digest(files: SystemFiles, name: str) -> str | None:
-    return files["digests"].get(name, None if files["is_cut"] else _ABSENT)
-
-
 def _iter_test_file_changes(runs: Sequence[Run], files: Sequence[str]) -> Iterator[_Change]:
     """Yield the changed files that are part of the test: those that a request sends, and the fault's own script."""
-    entries = [entry for run in runs for entry in _list_used_entries(run) if entry["key"] in _REQUEST_FILE_KEYS]
+    entries = [entry for run in runs for entry in list_used_entries(run) if entry["key"] in _REQUEST_FILE_KEYS]
     texts = " ".join(f'"{_get_used_text(entry)}"' for entry in entries).replace('"./', '"')
     scripts = {script for run in runs for script in _list_fault_scripts(run)}
     for name in files:
         if f'"{name}"' in texts or name in scripts:
-            recorded = [run.plan.get("system_files") for run in runs]
-            digests = [_get_digest(system_files, name) if system_files else None for system_files in recorded]
             key = "fault.inject" if name in scripts else "put.body_file"
             label = _("script del fallo, {file}", file=name) if name in scripts else _("contenido de {file}", file=name)
-            yield _Change(_Subject(key, name), label, comparability.name_variants(digests))
+            yield _Change(_Subject(key, name), label, comparability.name_variants(list_digests(runs, name)))
 
 
 def _list_fault_scripts(run: Run) -> set[str]:
@@ -361,7 +365,7 @@ def _list_fault_scripts(run: Run) -> set[str]:
 
     With `python app.py stop`, that file is also the system. Its digest cannot show which of the two was edited.
     """
-    commands = [_get_used_text(entry) for entry in _list_used_entries(run) if entry["key"] == "fault.inject"]
+    commands = [_get_used_text(entry) for entry in list_used_entries(run) if entry["key"] == "fault.inject"]
     return {script for command in commands for script in _SCRIPT.findall(command.replace("\\", "/"))}
 
 
@@ -376,9 +380,11 @@ def _iter_unrecorded(run: Run) -> Iterator[str]:
         yield _("el archivo del experimento")
     if "fault" not in run.plan and _list_fault_names(run):
         yield _("la definición del fallo")
-    for entry in _list_used_entries(run):
+    for entry in list_used_entries(run):
         if classify(entry["key"]) is not KeyClass.NONE:
             yield from (_("el valor de {variable}", variable=f"${{{name}}}") for name in entry.get("withheld", ()))
+            if _get_used_text(entry) == UNKNOWN_VALUE:
+                yield _("el valor de {variable}", variable=entry["key"])
 
     if is_suite and "experiment" not in run.plan:
         if "code" not in made_with or lacks_named_files(made_with):
@@ -388,7 +394,7 @@ def _iter_unrecorded(run: Run) -> Iterator[str]:
     elif not is_suite:
         if (files := run.plan.get("system_files")) is None:
             yield _("los archivos del sistema")
-        elif files["is_cut"]:
+        elif files["is_cut"] and not files.get("has_all_names"):
             yield _("los archivos del sistema que superan el límite")
     if not made_with.get("machine"):
         yield _("la máquina")

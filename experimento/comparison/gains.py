@@ -21,6 +21,7 @@ from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
 from experimento.judgement.models import Detection
 from experimento.reports.provenance import list_code_warnings
+from experimento.runs.edits import warn_of_edits_during_load
 from experimento.stats.intervals import Flags, ShareSample, binomial_p_value, bound_rise
 from experimento.stats.requirements import FAILED, TIME_WITHOUT_SERVICE, MetricKind, Requirement
 from experimento.stats.verdict import estimate_rate
@@ -147,7 +148,8 @@ def _has_system_change(test: JudgedSides) -> bool:
 
 def _is_doubtful(judged: JudgedRun) -> bool:
     has_other_code = list_code_warnings(judged.run.plan.get("made_with", {}))
-    return bool(has_other_code or judged.summary["gaps"] or judged.is_cut_short)
+    has_edits = warn_of_edits_during_load(judged.run.plan.get("system_files"))
+    return bool(has_other_code or has_edits or judged.summary["gaps"] or judged.is_cut_short)
 
 
 def _depends_on_hold(test: JudgedSides, benefit: Benefit) -> bool:

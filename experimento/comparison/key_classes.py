@@ -12,6 +12,7 @@ class KeyClass(Enum):
     SYSTEM = auto()  # it is the change under test
     TARGET = auto()  # TEST in the `[[process]]` that the run's fault hit, and SYSTEM in the others
     RECEPTOR = auto()  # TEST while the receptor is simulated in every run, and SYSTEM otherwise
+    MONITOR = auto()  # TEST on the same source, and SYSTEM on another: a new monitor has its own words
     NONE = auto()  # nothing: it is a name, a place, a credential or a result, or another key says the same
 
 
@@ -38,7 +39,9 @@ _ROWS = (
     (KeyClass.TARGET, "process.", "pid_file command cwd unit container part stop kill wrapper grace"),
     (KeyClass.SYSTEM, "process.", "start exec"),
     (KeyClass.NONE, "process.", "name start_timeout sigterm"),
-    (KeyClass.SYSTEM, "monitor.", "log command url target down up status where headers period timeout poll"),
+    (KeyClass.SYSTEM, "monitor.", "log command url target period"),
+    (KeyClass.MONITOR, "monitor.", "down up status where headers poll"),
+    (KeyClass.TEST, "monitor.", "timeout"),  # it decides what is a miss
     (KeyClass.NONE, "monitor.", "repeat"),
     # The suite's settings.
     (KeyClass.NONE, "", " ".join((*LOCATION_SETTINGS, "RECEPTOR_SEED"))),

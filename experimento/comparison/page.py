@@ -14,7 +14,7 @@ from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _
 from experimento.comparison import report
 from experimento.comparison.comparability import is_suite_tested
-from experimento.comparison.differences import Difference
+from experimento.comparison.differences import Difference, list_used_entries
 from experimento.comparison.gains import Benefit, Gain, Obstacle, has_better_verdict, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.statements import (
@@ -61,7 +61,7 @@ from experimento.reports.provenance import build_edit_section, describe_tested, 
 from experimento.reports.run_report import EXIT_TONES
 from experimento.reports.timeline_plot import build_timelines, place_outages
 from experimento.reports.value_counts import tabulate_during_faults
-from experimento.runs.edits import has_code_beside_roles, list_edits
+from experimento.runs.edits import has_code_beside_roles, list_edits, warn_of_edits_during_load
 from experimento.runs.latency import CLIENT_STAGES, PERCENTILES
 from experimento.stats.formatting import format_duration
 from experimento.stats.requirements import MASKED
@@ -129,6 +129,18 @@ def choose_tone(tests: Sequence[JudgedSides], omission: str = "", *, is_test_dec
     return Tone.UNSURE if tone is Tone.GOOD and (has_other_test or has_alarms) else tone
 
 
+def shows_commands(tests: Sequence[JudgedSides]) -> bool:
+    """Return whether the page quotes a command: the fault's, the monitor's, a service's or one that changed."""
+    for test in tests:
+        always_shown = ["fault.inject"] if test.fault_name else []
+        always_shown += ["monitor.command"] if any(judged.run.observations for judged in test.runs) else []
+        keys = {entry["key"] for judged in test.runs for entry in list_used_entries(judged.run)}
+        has_services = any(judged.run.plan.get("made_with", {}).get("services") for judged in test.runs)
+        if test.differences.has_commands or has_services or not keys.isdisjoint(always_shown):
+            return True
+    return False
+
+
 def _build_answer(tests: Sequence[JudgedSides], omission: str, title: str, *, is_test_declared: bool) -> Answer:
     alarms = [
         _add_fault_name(test, alarm) if len(tests) > 1 else _quote(alarm)
@@ -189,6 +201,8 @@ def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
     text = "; ".join(dict.fromkeys(changes)) or _("no consta ningún cambio en el sistema")
     if unrecorded := dict.fromkeys(name for differences in all_differences for name in differences.unrecorded):
         text += ". " + _("Sin comparar, porque no se anotó: {names}", names="; ".join(unrecorded))
+    if uncompared := dict.fromkeys(name for differences in all_differences for name in differences.uncompared):
+        text += ". " + _("Sin comparar: {names}", names="; ".join(uncompared))
     return Paragraph([_label(_("Qué cambió"), f"{text}.")])
 
 
@@ -237,6 +251,7 @@ def _may_explain_verdict(gain: Gain) -> bool:
 
 def _list_problems(judged: JudgedRun) -> list[str]:
     problems = [*judged.summary["gaps"], *list_code_warnings(judged.run.plan.get("made_with", {}))]
+    problems += warn_of_edits_during_load(judged.run.plan.get("system_files"))
     problems += explain_replaced_receptors(judged.run.plan.get("replaced_receptors", ()))
     if judged.exit is Exit.BROKEN:
         names = ("lost", "duplicated", "altered", "unexpected")

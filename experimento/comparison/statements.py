@@ -19,6 +19,7 @@ from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.judging import flag_within_limit
 from experimento.reports.detection import describe_source
+from experimento.runs.file_entries import read_entries
 from experimento.runs.latency import END_TO_END, GET
 from experimento.stats import requirements
 from experimento.stats.formatting import format_duration
@@ -128,7 +129,7 @@ def name_monitor(side: Side) -> str:
     """A summary names a command by its program alone, and two monitors may both be `python`."""
     names: list[str] = []
     for judged in side:
-        entries = judged.run.plan.get("experiment_file", ())
+        entries = read_entries(judged.run.plan)
         commands = [entry.get("used", entry["value"]) for entry in entries if entry["key"] == "monitor.command"]
         names += commands or map(describe_source, list_detections([judged]))
     return " | ".join(dict.fromkeys(names))

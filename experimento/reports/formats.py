@@ -13,6 +13,7 @@ from experimento.reports.csv_rows import render_csv
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
 from experimento.reports.run_report import MARKUP_RENDERERS, render_text
+from experimento.runs.exports import note_export
 
 SUMMARY = "summary.json"
 
@@ -42,11 +43,12 @@ def render(summary: Summary, form: str) -> str:
 
 
 def write_report(path: Path, text: str | Iterable[str]) -> None:
-    """Write a report, or its pieces, to a file. Raises ReportUnwritable."""
+    """Write a report, or its pieces, to a file, which is then no part of any system. Raises ReportUnwritable."""
     try:
-        with path.open("w", encoding="utf-8") as file:
+        with path.open("w", encoding="utf-8", errors="backslashreplace") as file:
             file.writelines([text] if isinstance(text, str) else text)
     except OSError as exc:
         raise ReportUnwritable(
             _("{path}: no se puede escribir el informe ({why})", path=path, why=reason(exc))
         ) from exc
+    note_export(path)

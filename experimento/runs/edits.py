@@ -1,9 +1,10 @@
 """Read what a run recorded about the code that it tested."""
 
+from comun.i18n.language import _
 from comun.secrets import mask_registered
 from comun.text import clean, escape_lines
 from experimento.output.source_masking import mask_diff
-from experimento.runs.models import Edit, Provenance
+from experimento.runs.models import Edit, Provenance, SystemFiles
 
 
 def list_edits(made_with: Provenance) -> list[Edit]:
@@ -15,6 +16,14 @@ def clean_edit(edit: Edit) -> Edit:
     """Return an edit that is safe to show. One without a digest was stored with weaker masking."""
     diff = edit["diff"] if "digest" in edit else mask_diff(edit["diff"])
     return {**edit, "file": clean(edit["file"]), "diff": escape_lines(mask_registered(diff))}
+
+
+def warn_of_edits_during_load(files: SystemFiles | None) -> list[str]:
+    """Return a warning if programs of another system changed during the load."""
+    if not (files and files.get("edited")):
+        return []
+    names = clean(", ".join(files["edited"]))
+    return [_("{files} cambió durante la carga, así que no se sabe qué versión se probó", files=names)]
 
 
 def has_code_beside_roles(made_with: Provenance) -> bool:

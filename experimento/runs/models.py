@@ -94,8 +94,14 @@ class SystemFiles(TypedDict):
     """The files of another system. Paths are relative to the folder of its experiment file."""
 
     digests: dict[Text, Text]  # from before the load
-    left_out: list[Text]  # the experiment's own files and folders, and the files that changed during the load
+    left_out: list[Text]  # the experiment's own files and folders, the suite's exports, and those of `written`
     is_cut: bool  # a limit left out some files
+    has_all_names: NotRequired[bool]  # in spite of `is_cut`: only those of `oversized` are missing
+    oversized: NotRequired[list[Text]]  # they have no digest
+    keyed_digests: NotRequired[dict[Text, Text]]  # of the files with credentials; empty texts if there was no key
+    key_id: NotRequired[Text]
+    edited: NotRequired[list[Text]]  # the programs that changed, appeared or vanished during the load
+    written: NotRequired[list[Text]]  # the other files that did
 
 
 class RunPlan(TypedDict, total=False):

@@ -12,9 +12,14 @@ from pathlib import Path
 from experimento.supervision.shipped_code import read_source
 
 # Programs and their configuration. A process may write any other file that it names, such as a log or a database.
-_CODE_SUFFIXES = (
+_SCRIPT_SUFFIXES = (
     *(".py", ".js", ".mjs", ".cjs", ".ts", ".rb", ".php", ".go", ".java", ".jar", ".lua", ".pl"),
-    *(".sh", ".ps1", ".bat", ".cmd", ".conf", ".cfg", ".ini", ".toml", ".yaml", ".yml"),
+    *(".sh", ".ps1", ".bat", ".cmd"),
+)
+_CODE_SUFFIXES = (*_SCRIPT_SUFFIXES, ".conf", ".cfg", ".ini", ".toml", ".yaml", ".yml")  # that a command may name
+PROGRAM_SUFFIXES = (
+    *_SCRIPT_SUFFIXES,
+    *(".jsx", ".tsx", ".vue", ".cs", ".kt", ".scala", ".rs", ".c", ".h", ".cpp", ".ex", ".exs", ".erl", ".dart"),
 )
 _SEPARATOR = re.compile(r"""[\s=,;'"?]+""")
 _MODULE = re.compile(r"\w+(?:\.\w+)*")

@@ -4,17 +4,22 @@ import hashlib
 import os
 import re
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from fnmatch import fnmatch
+from itertools import islice
 from pathlib import Path
 
 from comun.config.settings import Settings
+from comun.files import read_signature
 from comun.installation import IS_INSTALLED, ROOT
 from comun.text import clean
 from experimento.runs import records
+from experimento.runs.exports import KnownExports
 from experimento.runs.models import SystemFiles
+from experimento.supervision.code_files import PROGRAM_SUFFIXES
 from experimento.supervision.provenance import make_ignore_check
 from experimento.system.reading import System
+from experimento.system.secret_files import digest_with_key, holds_credentials, identify_key, load_key
 
 MOST_FILES = 2_000
 MOST_BYTES = 64 * 2**20
@@ -44,39 +49,101 @@ _SUITE_ENTRIES = (
 def digest_files(
     system: System, settings: Settings, *, most_files: int = MOST_FILES, most_bytes: int = MOST_BYTES
 ) -> SystemFiles:
-    """Return the digests of the system's files. Within the limits, those nearest to its experiment file come first."""
+    """Return the digests of the system's files. Within the limits, programs and then small files come first."""
     folder = system.folder
     left_out = {path.resolve() for path in (*_list_declared_paths(system), settings.var_dir, settings.runs_dir)}
+    paths, has_all_names = _list_files(folder, left_out, most_files)
+    exports = KnownExports(settings.var_dir)
     digests: dict[str, str] = {}
-    is_cut = False
+    secret_contents: dict[str, bytes] = {}
+    oversized = []
     room = most_bytes
-    for number, path in enumerate(_walk(folder, left_out)):
-        if number >= most_files * _ENTRIES_PER_FILE or (path and len(digests) >= most_files):
-            is_cut = True
-            break
-        if path is None:
+    for path in sorted(paths, key=_measure_size):  # so that a huge file takes no room from the others
+        name = _spell(path, folder)
+        if _measure_size(path) > room:
+            oversized.append(name)
             continue
         try:
-            size = path.stat().st_size
-            if size > room:
-                is_cut = True
-                continue
-            digests[_spell(path, folder)] = hashlib.sha256(path.read_bytes()).hexdigest()[:12]
-            room -= size
+            content = path.read_bytes()
+            is_export = exports.includes(path, content)
         except OSError:
             left_out.add(path)
-    names = sorted(_spell(path, folder) for path in left_out if folder in path.parents)
-    return {"digests": digests, "left_out": names, "is_cut": is_cut}
+            continue
+        room -= len(content)
+        if is_export:
+            left_out.add(path)
+        elif holds_credentials(name, content, is_program=_is_program(name)):
+            secret_contents[name] = content
+        else:
+            digests[name] = hashlib.sha256(content).hexdigest()[:12]
+
+    files: SystemFiles = {
+        "digests": {name: digests[name] for name in (_spell(path, folder) for path in paths) if name in digests},
+        "left_out": sorted(_spell(path, folder) for path in left_out if folder in path.parents),
+        "is_cut": bool(oversized) or not has_all_names,
+    }
+    if oversized:
+        files["oversized"] = sorted(oversized)
+        files["has_all_names"] = has_all_names
+    if secret_contents:
+        _add_keyed_digests(files, secret_contents, load_key(settings.var_dir))
+    return files
+
+
+def _list_files(folder: Path, left_out: Collection[Path], most_files: int) -> tuple[list[Path], bool]:
+    """Return the programs and then the other files, the nearest first, and whether those are all."""
+    most_entries = most_files * _ENTRIES_PER_FILE
+    entries = list(islice(_walk(folder, left_out), most_entries + 1))
+    paths = sorted(filter(None, entries), key=lambda path: not _is_program(path.name))
+    return paths[:most_files], len(entries) <= most_entries and len(paths) <= most_files
+
+
+def _measure_size(path: Path) -> int:
+    signature = read_signature(path)
+    return signature.size if signature else 0
+
+
+def _is_program(name: str) -> bool:
+    return name.lower().endswith(PROGRAM_SUFFIXES)
+
+
+def _add_keyed_digests(files: SystemFiles, contents: Mapping[str, bytes], key: bytes | None) -> None:
+    if key is None:
+        files["keyed_digests"] = dict.fromkeys(sorted(contents), "")
+        return
+    files["keyed_digests"] = {name: digest_with_key(key, contents[name]) for name in sorted(contents)}
+    files["key_id"] = identify_key(key)
 
 
 def leave_out_written(before: SystemFiles, after: SystemFiles) -> SystemFiles:
-    """Return the digests from before a load, without the files that changed, appeared or vanished during it."""
-    written = {name for name, _digest in before["digests"].items() ^ after["digests"].items()}
-    return {
-        "digests": {name: digest for name, digest in before["digests"].items() if name not in written},
-        "left_out": sorted({*before["left_out"], *written}),
-        "is_cut": before["is_cut"],
-    }
+    """Return the digests from before a load, with the names of the files that changed, appeared or vanished during it.
+
+    A program was edited, and keeps its digest. Any other file may be the system's output, and is left out.
+    """
+    changed = _list_changed(before, after)
+    edited = {name for name in changed if _is_program(name)}
+    written = changed - edited
+    files = before.copy()
+    files["digests"] = {name: digest for name, digest in before["digests"].items() if name not in written}
+    files["left_out"] = sorted({*before["left_out"], *after["left_out"], *written})
+    if edited:
+        files["edited"] = sorted(edited)
+    if written:
+        files["written"] = sorted(written)
+    return files
+
+
+def _list_changed(before: SystemFiles, after: SystemFiles) -> set[str]:
+    """Return the files that differ. One that a limit or a new key hides on either side is not known to."""
+    old_digests, new_digests = (files["digests"] | files.get("keyed_digests", {}) for files in (before, after))
+    changed = {name for name, _digest in old_digests.items() ^ new_digests.items()}
+    for files, digests in ((before, old_digests), (after, new_digests)):
+        changed.difference_update(files["left_out"], files.get("oversized", ()))
+        if not files.get("has_all_names", not files["is_cut"]):
+            changed.intersection_update(digests)
+    if before.get("key_id") != after.get("key_id"):
+        changed -= before.get("keyed_digests", {}).keys() & after.get("keyed_digests", {}).keys()
+    return changed
 
 
 def _list_declared_paths(system: System) -> list[Path]:

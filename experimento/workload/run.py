@@ -29,6 +29,7 @@ from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements, judge_folder
 from experimento.reports.run_report import print_report
 from experimento.runs import detection, events, records
+from experimento.runs.edits import warn_of_edits_during_load
 from experimento.runs.records import ConnectionMode, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
@@ -121,6 +122,7 @@ class PreparedRun:
         plan = _build_final_plan(order, result) | _describe_connection_mode(order, self._generator.connection_mode)
         if system_files:
             plan["system_files"] = leave_out_written(system_files, digest_files(order.system, self._settings))
+            plan["warnings"] += warn_of_edits_during_load(plan["system_files"])
         requirements = order.requirements
         if stop_file is not None:
             stop_file.unlink(missing_ok=True)
@@ -211,7 +213,7 @@ def run_and_report(
         echo(warning, err=True)
     folder = records.make_folder(out, name, datetime.now().astimezone())
     if told is not None:
-        files.replace(told, str(folder))
+        files.replace(told, str(folder), errors="surrogateescape")
     try:
         result = run.carry_out(folder, show)
     except KeyboardInterrupt:

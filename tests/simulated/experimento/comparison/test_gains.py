@@ -19,11 +19,13 @@ EDITED = {"app.py": "2"}
 FAULT = {"name": "crash", "action": "command", "arguments": {}, "lasts": 10, "is_repeated": False}
 
 
-def write_side(folder, run, *, requirement, inject="stop.sh", files=None, monitor="", period="", is_unconfirmed=False):
+def write_side(
+    folder, run, *, requirement, inject="stop.sh", files=None, monitor="", period="", is_unconfirmed=False, edited=()
+):
     entries = [{"key": "fault.inject", "item": "crash", "value": inject}]
     entries += [{"key": "monitor.command", "value": monitor}] if monitor else []
     entries += [{"key": "monitor.period", "value": period}] if period else []
-    system_files = {"digests": files or {"app.py": "1"}, "left_out": [], "is_cut": False}
+    system_files = {"digests": files or {"app.py": "1"}, "left_out": [], "is_cut": False, "edited": edited}
     plan = {"requirements": [requirement], "experiment_file": entries, "fault": FAULT, "system_files": system_files}
     run_folder = write_run(replace(run, plan={**run.plan, **plan}), folder / "crash" / "run")
     for name, document in ((INJECTION, run.injection), (DETECTION, run.observations)):
@@ -146,6 +148,28 @@ def test_a_declared_change_of_the_test_is_green_but_never_credited(show):
     assert is_green
     assert "La prueba no fue la misma" in page
     assert CREDITED not in page
+
+
+def test_an_edit_during_the_load_is_named_and_never_credited(show):
+    page, is_green = show(crashed(10), crashed(0), "masked>=90%", edited=["app.py"])
+    assert "Después: app.py cambió durante la carga" in page
+    assert CREDITED not in page
+    assert not is_green
+
+
+def test_a_title_that_is_not_utf8_is_read_as_windows_1252(show):
+    page, _is_green = show(crashed(10), crashed(0), "masked>=90%", "--title", "R\udce9plica")
+    assert "Táctica: Réplica" in page
+
+
+@pytest.mark.parametrize("form", ["text", "html", "json", "markdown"])
+def test_no_format_shows_the_password_of_a_stored_command(tmp_path, form):
+    commands = {"inject": "echo 'tr0mpeta-azul' | sudo -S stop", "monitor": "supervisorctl -p tr0mpeta-azul tail -f m"}
+    before = write_side(tmp_path / "a", monitored(2), requirement="detection_p50<1s")
+    after = write_side(tmp_path / "b", monitored(0.3), requirement="detection_p50<1s", **commands)
+    output = compare(before, after, "--format", form).output
+    assert "tr0mpeta" not in output + "".join(page.read_text(encoding="utf-8") for page in after.glob("*.html"))
+    assert ("Léala antes de compartirla" in output) is (form in ("text", "html"))
 
 
 def test_an_inconclusive_side_has_its_reason(show):

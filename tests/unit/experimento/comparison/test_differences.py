@@ -130,7 +130,10 @@ def test_names_spellings_credentials_and_unused_faults_are_no_difference(old, ne
         ("/pay", "/pay?cached=1", CRASH, ["[put] url"], []),
         ('where = { "/paid" = true }', "", CRASH, ["[request] where"], []),
         ("[monitor]", '[[setup]]\nurl = "http://127.0.0.1:5300/in"\n[monitor]', CRASH, ["[[setup]] 1, url"], []),
-        ("is DOWN", "no heartbeat", CRASH, [], ["[monitor] down"]),
+        ("is DOWN", "no heartbeat", CRASH, ["[monitor] down"], []),
+        ('period = "5s"', 'period = "5s"\nup = "UP"\npoll = 1', CRASH, ["[monitor] up", "[monitor] poll"], []),
+        ('period = "5s"', 'period = "1s"\ntimeout = 60', CRASH, ["[monitor] timeout"], ["[monitor] period"]),
+        ('monitor.log"\ndown = "is', 'beat.log"\ndown = "seems', CRASH, [], ["[monitor] log", "[monitor] down"]),
         ("web.pid", "other.pid", KILL, ["pid_file del proceso «web»"], []),  # what the fault kills
         ("web.pid", "other.pid", CRASH, [], ["pid_file del proceso «web»"]),
         ("./serve", "./serve --watchdog", KILL, [], ["start del proceso «web»"]),
@@ -142,6 +145,51 @@ def test_an_edit_of_the_file_changes_the_test_or_the_system_and_no_exit_code(old
     after = edited(old, new, fault=fault)
     assert list_names(compare_experiments([before], [after])) == (of_test, of_system)
     assert find_differences([before, after]) == {}
+
+
+@pytest.mark.parametrize("key", ["status = [429]", 'where = { "/api" = "slow" }', 'headers = { X-View = "fast" }'])
+def test_another_reading_of_the_same_url_changes_the_test(key):
+    text = FILE.replace('log = "monitor.log"\ndown = "is DOWN"', 'url = "http://127.0.0.1:5301/"\nKEY')
+    differences = compare_experiments([own_run(text.replace("KEY", ""))], [own_run(text.replace("KEY", key))])
+    assert list_names(differences) == ([f"[monitor] {key.split()[0]}"], [])
+
+
+def test_a_load_without_a_fault_does_not_depend_on_the_monitor():
+    runs = [own_run(), edited("monitor.log", "other.log")]
+    for run in runs:
+        del run.plan["fault"]
+    assert compare_experiments(runs[:1], runs[1:]) == SAME
+
+
+@pytest.mark.parametrize(
+    ("key", "written", "stored"),  # `stored` is what release 1.10.0 made of it
+    [
+        ("fault.inject", "echo 'tr0mpeta' | sudo -S stop", "echo 'tr0mpeta' | sudo -S stop"),
+        ("fault.inject", "sync\necho tr0mpeta | sudo -S stop", "sync\\necho tr0mpeta | sudo -S stop"),
+        ("fault.inject", "supervisorctl -p tr0mpeta stop api", "supervisorctl -p tr0mpeta stop api"),
+        ("fault.inject", "redis-cli save && cp -a data copy", "redis-cli save && cp -a *** copy"),
+        ("put.body", '{"pswd": 7713, "llave": "tr0mpeta"}', '{"llave": "tr0mpeta", "pswd": 7713}'),
+    ],
+)
+def test_what_an_earlier_release_masked_otherwise_is_no_change(key, written, stored):
+    old = '"./stop ${VICTIM:-payments}"' if key == "fault.inject" else '_file = "order.json"'
+    new = json.dumps(written) if key == "fault.inject" else f" = {json.dumps(written)}"
+    before, after = edited(old, new), edited(old, new)
+    (entry,) = (entry for entry in before.plan["experiment_file"] if entry["key"] == key and "stock" not in str(entry))
+    entry["value"] = stored
+    assert compare_experiments([before], [after]) == SAME
+    real_change = compare_experiments([before], [own_run()])
+    assert real_change.of_test
+    assert "tr0mpeta" not in str(real_change)
+
+
+def test_a_long_body_that_was_stored_with_its_secret_is_not_compared():
+    body = json.dumps({"llave": "tr0mpeta", "text": "x " * 1_000})
+    before, after = (edited('_file = "order.json"', f" = '{body}'") for _side in range(2))
+    assert compare_experiments([before], [after]) == SAME
+    (entry,) = (entry for entry in before.plan["experiment_file"] if entry["key"] == "put.body")
+    entry["value"] = f"{body[:1_000]}… (+{len(body) - 1_000}) 0123456789ab"
+    assert compare_experiments([before], [after]) == Differences([], [], [], ["el valor de put.body"])
 
 
 def test_the_fault_is_compared_by_its_definition():

@@ -1,6 +1,8 @@
 """What a run records about its experiment file and about the files beside it."""
 
+import hashlib
 import json
+import os
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -9,6 +11,9 @@ import pytest
 
 from comun import secrets
 from comun.config.settings import ROOT, Settings
+from experimento.comparison.differences import compare_experiments
+from experimento.reports.formats import write_report
+from experimento.runs.run_folder import Run
 from experimento.system.own_files import digest_files, leave_out_written
 from experimento.system.reading import parse_system
 
@@ -50,6 +55,13 @@ def _keep_registry(monkeypatch):
         FAULT + """inject = "ssh db 'curl -u ana:SECRET http://127.0.0.1:5300/stop'" """,
         FAULT + 'inject = "./stop --token ${T:-SECRET}"',
         FAULT + 'inject = "./stop ${DB_PASSWORD:-SECRET}"',
+        FAULT + """inject = "echo 'SECRET' | sudo -S systemctl stop api" """,
+        FAULT + 'inject = "echo ${P:-SECRET} | sudo -S reboot"',
+        FAULT + 'inject = "supervisorctl -p SECRET stop api"',
+        FAULT + 'inject = "mysqladmin password SECRET"',
+        *(PUT + f'body = {{ {name} = "SECRET" }}' for name in ("llave", "credencial", "pswd", "DBPASS", "contra")),
+        PUT + 'body = "usuario=ana&llave=SECRET"',
+        PUT.replace("/pay", "/pay?credencial=SECRET"),
     ],
 )
 def test_no_credential_is_recorded_so_another_one_changes_nothing(text):
@@ -77,6 +89,18 @@ def test_a_variable_stays_as_written_and_only_a_public_value_is_added():
     }
 
 
+def test_the_password_of_one_command_is_masked_wherever_it_appears():
+    entries = record(FAULT.replace('"true"', '"./start tr0mpeta-azul"') + 'inject = "echo tr0mpeta-azul | sudo -S x"')
+    assert "tr0mpeta" not in json.dumps(entries) + secrets.mask("sh: tr0mpeta-azul: not found")
+
+
+@pytest.mark.parametrize(
+    "command", ["supervisorctl stop api; docker run -p 8080:80 web", "redis-cli save && ls -a data"]
+)
+def test_a_programs_password_option_ends_with_its_command(command):
+    assert {"key": "fault.inject", "item": "crash", "value": command} in record(FAULT + f'inject = "{command}"')
+
+
 def test_a_long_body_is_cut_but_its_end_still_counts():
     first, second = (record(PUT + f'body = "{"x " * 5_000}{end}"') for end in "ab")
     assert first != second
@@ -89,8 +113,17 @@ def write_files(folder, *names):
         (folder / name).write_text(name)
 
 
-def digest(folder, text=PUT, **limits):
-    return digest_files(parse_system(text, folder / "experiment.toml", {}.get), Settings(), **limits)
+def digest(folder, text=PUT, var="var", **limits):
+    system = parse_system(text, folder / "experiment.toml", {}.get)
+    return digest_files(system, Settings(var_dir=folder / var), **limits)
+
+
+def compare(before, after):
+    return compare_experiments(*([Run("run", [], plan={"system_files": files})] for files in (before, after)))
+
+
+def hash_plainly(path):
+    return hashlib.sha256(path.read_bytes()).hexdigest()[:12]
 
 
 @pytest.mark.parametrize("has_repository", [True, False])
@@ -127,7 +160,92 @@ def test_what_changes_during_the_load_is_left_out(tmp_path):
     (tmp_path / "gone.txt").rename(tmp_path / "new.txt")
     files = leave_out_written(before, digest(tmp_path))
     assert list(files["digests"]) == ["app.py"]
-    assert files["left_out"] == ["experiment.toml", "gone.txt", "new.txt", "state.json"]
+    assert files["left_out"] == ["experiment.toml", "gone.txt", "new.txt", "state.json", "var"]
+    assert compare(before, files).uncompared == ["gone.txt, new.txt, state.json, que cambió durante la carga"]
+
+
+@pytest.mark.parametrize("name", ["app.py", "new.js"])
+def test_a_program_that_is_edited_during_the_load_is_named(tmp_path, name):
+    write_files(tmp_path, "app.py")
+    first = digest(tmp_path)
+    (tmp_path / name).write_text("retry()")
+    second = leave_out_written(first, digest(tmp_path))
+    assert second["edited"] == compare(first, second).files == compare(second, digest(tmp_path)).files == [name]
+
+
+@pytest.mark.parametrize("size", [995, 5_000])  # one that would take all the room, and one that cannot fit
+def test_a_huge_file_hides_no_change_of_the_others(tmp_path, size):
+    write_files(tmp_path, "src/app.py", "old.py", "web.conf")
+    (tmp_path / "a.bin").write_bytes(bytes(size))
+    before = digest(tmp_path, most_bytes=1_000)
+    (tmp_path / "old.py").rename(tmp_path / "new.py")
+    for name in ("src/app.py", "web.conf"):
+        (tmp_path / name).write_text("another")
+    differences = compare(before, digest(tmp_path, most_bytes=1_000))
+    assert differences.files == ["new.py", "old.py", "src/app.py", "web.conf"]
+    assert differences.uncompared == ["a.bin, por su tamaño"]
+
+
+def test_many_data_files_hide_no_program(tmp_path):
+    write_files(tmp_path, "a.jpg", "b.jpg", "c.jpg", "src/app.py")
+    assert "src/app.py" in digest(tmp_path, most_files=2)["digests"]
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        *(
+            (name, "X={}")
+            for name in (".env", ".env.local", "prod.env", "api/.flaskenv", ".envrc", ".netrc", ".pgpass")
+        ),
+        *((name, "{}") for name in ("secrets/db", "db_password.txt", "credentials.json", "claves.py", "tls.key")),
+        ("entorno", "# local\nexport DB_PASSWORD={}\nPORT=1\n"),
+        ("app.ini", "[db]\nurl = postgres://app:{}@db/shop\n"),
+    ],
+)
+def test_a_guess_at_a_file_of_secrets_cannot_be_confirmed_but_an_edit_is_noticed(tmp_path, name, text):
+    write_files(tmp_path, name)
+    (tmp_path / name).write_text(text.format("violeta73"))
+    before = digest(tmp_path)
+    key = tmp_path / "var" / "digest.key"
+    assert hash_plainly(tmp_path / name) not in json.dumps(before)
+    assert key.read_text()[:12] not in json.dumps(before)
+    assert key.stat().st_mode & 0o077 == 0
+    assert digest(tmp_path) == before
+    (tmp_path / name).write_text(text.format("violeta74"))
+    assert compare(before, digest(tmp_path)).files == [name]
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["auth.py", "password_reset.js", "secretaria.py", "env.py", "compose.yaml", "a.ini", "password.html", ".babelrc"],
+)
+def test_other_files_keep_their_plain_digest_and_need_no_key(tmp_path, name):
+    (tmp_path / name).write_text("retries = 3\n")
+    assert digest(tmp_path)["digests"] == {name: hash_plainly(tmp_path / name)}
+    assert not (tmp_path / "var").exists()
+
+
+@pytest.mark.parametrize("earlier", ["another key", "a damaged key", "no key", "release 1.10.0"])
+def test_without_a_common_key_a_file_of_secrets_is_not_compared(tmp_path, earlier):
+    write_files(tmp_path, ".env", "a.log")
+    before = digest(tmp_path, var={"another key": ".other", "no key": "a.log/var"}.get(earlier, "var"))
+    if earlier == "a damaged key":
+        (tmp_path / "var" / "digest.key").write_text("")
+    if earlier == "release 1.10.0":
+        before = {"digests": {".env": hash_plainly(tmp_path / ".env")}, "left_out": [], "is_cut": False}
+    differences = compare(before, digest(tmp_path))
+    assert differences.files == []
+    assert differences.uncompared == [".env, con secretos y sin una clave común (VAR_DIR/digest.key)"]
+
+
+def test_an_export_is_no_part_of_the_system_until_its_content_is_the_users(tmp_path, monkeypatch):
+    monkeypatch.setenv("VAR_DIR", str(tmp_path / "var"))
+    write_report(tmp_path / "notes.md", "Cumple")
+    os.link(tmp_path / "notes.md", tmp_path / "copy.md")
+    assert digest(tmp_path)["digests"] == {}
+    (tmp_path / "notes.md").write_text("mine")
+    assert list(digest(tmp_path)["digests"]) == ["copy.md", "notes.md"]
 
 
 @pytest.mark.parametrize("limit", [{"most_files": 2}, {"most_bytes": 10}])
@@ -137,10 +255,11 @@ def test_a_limit_keeps_the_nearest_files_and_says_so(tmp_path, limit):
     assert (list(files["digests"]), files["is_cut"]) == (["y.py", "z.py"], True)
 
 
-def test_in_the_suites_checkout_an_example_is_a_system_and_the_suite_is_not():
+def test_in_the_suites_checkout_an_example_is_a_system_and_the_suite_is_not(tmp_path):
+    settings = Settings(var_dir=tmp_path)
     system = parse_system(PUT, ROOT / "experiment.toml", {}.get)
-    names = digest_files(system, Settings())["digests"]
+    names = digest_files(system, settings)["digests"]
     assert "examples/replicas/replicas.py" in names
     assert not [name for name in names if "README" in name or name.startswith(("docs/", "tests/", "comun/"))]
     example = replace(system, file=ROOT / "examples" / "replicas" / "experiment.toml")
-    assert list(digest_files(example, Settings())["digests"]) == ["replicas.py"]
+    assert list(digest_files(example, settings)["digests"]) == ["replicas.py"]
