@@ -23,7 +23,7 @@ _NAMES = (
 _SETTINGS_SUFFIXES = ("", ".txt", ".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf", ".properties", ".xml")
 _SECRETS_NOUN = re.compile(rf"\.?(?:{SECRET_WORD})(?:d|os?|[ñn]as?|e?s)?")  # `secrets` or `claves`, not `secretaria`
 _LARGEST_SETTINGS = 65_536  # bytes of a file whose lines are examined
-_ASSIGNMENT = re.compile(r"""(?:export |(?i:set) "?|\$env:)?(?P<name>[\w.-]{1,80}) *=""")
+_ASSIGNMENT = re.compile(r"""(?:export |(?i:set) "?|\$env:)?(?P<name>[\w.-]{1,80}) *=(?!=)""")  # not `pyjwt==2`
 _OTHER_LINE = re.compile(r"[#;!].*|\[.*\]|(?i:@?echo off|rem .*)|")  # a comment, a section or nothing
 
 

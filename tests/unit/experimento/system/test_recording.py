@@ -220,8 +220,9 @@ def test_a_guess_at_a_file_of_secrets_cannot_be_confirmed_but_an_edit_is_noticed
     "name",
     ["auth.py", "password_reset.js", "secretaria.py", "env.py", "compose.yaml", "a.ini", "password.html", ".babelrc"],
 )
-def test_other_files_keep_their_plain_digest_and_need_no_key(tmp_path, name):
-    (tmp_path / name).write_text("retries = 3\n")
+@pytest.mark.parametrize("text", ["retries = 3\n", "pyjwt==2.8.0\n"])
+def test_other_files_keep_their_plain_digest_and_need_no_key(tmp_path, name, text):
+    (tmp_path / name).write_text(text)
     assert digest(tmp_path)["digests"] == {name: hash_plainly(tmp_path / name)}
     assert not (tmp_path / "var").exists()
 
