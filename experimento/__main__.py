@@ -91,6 +91,7 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     for purpose in PURPOSES
     for name, summary in purpose.commands.items()
 }
+REPORTING_COMMANDS = ("load", "faults", "plan", "capacity", "report", "compare", "diagnose", "account")
 OPTIONS = _(localized.OPTIONS)  # for scripts with a plain click command; the language was chosen above
 
 
@@ -145,7 +146,7 @@ def main() -> None:
     from experimento.runs.exports import note_redirected_output  # noqa: PLC0415 `--help` starts faster without it
 
     ctx = click.get_current_context()
-    if ctx.invoked_subcommand not in ("up", "broker"):  # they check VAR_DIR before anything is written there
+    if ctx.invoked_subcommand in REPORTING_COMMANDS:
         ctx.with_resource(note_redirected_output())
 
 

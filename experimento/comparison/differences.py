@@ -20,6 +20,7 @@ from experimento.runs.edits import lacks_named_files
 from experimento.runs.events import EventKind
 from experimento.runs.file_entries import COMMAND_KEYS, UNKNOWN_VALUE, differ_only_in_masks, read_entries
 from experimento.runs.models import FileEntry, Provenance
+from experimento.runs.records import ConnectionMode
 from experimento.runs.run_folder import Run
 
 _ABSENT = "—"
@@ -247,10 +248,27 @@ def _read_load(run: Run) -> _Values:
     }
     replay = PureWindowsPath(run.plan.get("replay", "")).name  # either kind of slash separates its parts
     values[_Subject("run.replay")] = _Value(_("llegadas repetidas de"), replay or _ABSENT)
+    values[_Subject("run.connection_mode")] = _Value(_("conexiones (--connections)"), _find_connection_mode(run))
     availability = run.plan.get("receptor_availability")
     text = None if availability is None else format_value(availability)
     values[_Subject("run.receptor_availability")] = _Value(_AVAILABILITY, text)
     return values
+
+
+def _find_connection_mode(run: Run) -> str | None:
+    """Return how an open load connected; None if that is unknown or has no effect.
+
+    Earlier releases did not record it. Up to 1.9.0 a load kept its connections, and 1.10.0 marked those it replaced.
+    """
+    if run.plan.get("model") != "open":
+        return None
+    if any(record.new_connection for record in run.records):
+        return ConnectionMode.REPLACE
+    sent = sum(record.sent is not None for record in run.records)
+    has_server_closed_all = 0 < sent <= run.plan.get("connections", 0)  # as with HTTP/1.0
+    if has_server_closed_all:
+        return None
+    return run.plan.get("connection_mode", ConnectionMode.KEEP)
 
 
 def _read_unclassified(run: Run) -> _Values:

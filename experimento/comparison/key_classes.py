@@ -56,11 +56,11 @@ _ROWS = (
     (KeyClass.SYSTEM, "ALERT_", "PING_URL PING_INTERVAL"),
     # `run.json`.
     (KeyClass.TEST, "run.", "model threads pause lockstep rate arrivals shape replay maintenance timeout deadline"),
-    (KeyClass.TEST, "run.", "request reconciled fault receptor_availability"),
+    (KeyClass.TEST, "run.", "request reconciled fault receptor_availability connection_mode"),
     (KeyClass.SYSTEM, "run.", "system_files"),
     (KeyClass.NONE, "run.", "experiment_file made_with made_with.settings"),  # each of their keys has its own class
     (KeyClass.NONE, "run.", "version experiment seed requests duration planned sequential"),
-    (KeyClass.NONE, "run.", "requirements outage outage_requests count_by"),
+    (KeyClass.NONE, "run.", "requirements outage outage_requests count_by is_connection_mode_chosen"),
     # The experiment file, the fault or `made_with` says the same.
     (KeyClass.NONE, "run.", "url system_options status_only hops declared_hops clock_step edited_files"),
     (KeyClass.NONE, "run.", "receptor_has_outages replaced_receptors"),

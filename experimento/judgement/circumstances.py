@@ -3,6 +3,7 @@
 None of this changes the verdict. The texts come from the run's folder, so each is sanitised.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from typing import Any, cast
 
@@ -26,7 +27,7 @@ from experimento.judgement.models import (
 from experimento.judgement.value_counts import has_new_main_value
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.edits import clean_edit
-from experimento.runs.events import Event
+from experimento.runs.events import Event, EventKind
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import Provenance, RunPlan
 from experimento.runs.records import ConnectionMode, Record, RequestOutcome
@@ -179,7 +180,7 @@ def _warn_about_connections(run: Run) -> str:
     plan = run.plan
     sent = sum(record.sent is not None for record in run.records)
     has_reused_none = 1 < sent <= plan.get("connections", 0)
-    if _have_new_connections_failed(run.counted):
+    if _have_new_connections_failed(_list_before_fault(run)):
         if has_reused_none:
             what = _("ninguna petición reutilizó una conexión, y algunas fallaron")
         else:
@@ -192,6 +193,12 @@ def _warn_about_connections(run: Run) -> str:
     if plan.get("is_connection_mode_chosen") and plan.get("connection_mode") == ConnectionMode.KEEP:
         return _("ninguna petición reutilizó una conexión, pese a --connections keep")
     return ""
+
+
+def _list_before_fault(run: Run) -> list[Record]:
+    """Return the counted requests that ended before any injected fault. A crash fails every connection, old or new."""
+    injected = min((event.at for event in run.events if event.kind is EventKind.INJECTED), default=math.inf)
+    return [record for record in run.counted if (record.done or record.intended) < injected]
 
 
 def _have_new_connections_failed(records: Sequence[Record]) -> bool:

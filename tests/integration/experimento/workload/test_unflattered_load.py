@@ -17,6 +17,7 @@ from comun.config.settings import Settings
 from comun.http.connection import Connection, Destination, _rotate_addresses
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
+from experimento.runs.events import Event, EventKind
 from experimento.runs.records import RequestOutcome, read_records
 from experimento.stats.requirements import parse_requirement
 from experimento.system.reading import parse_system
@@ -109,6 +110,14 @@ def test_the_option_is_named_if_an_error_begins_on_a_new_connection(failing, is_
     records = [record._replace(new_connection=number % 5 == 0) for number, record in enumerate(run.records)]
     summary = summarize(replace(run, records=records), [parse_requirement("service>=80%")])
     assert ("--connections keep" in render(summary, "text")) == is_named
+
+
+def test_the_option_is_not_named_for_the_failures_of_an_injected_fault():
+    run = make_run(100, fails=range(50, 70).__contains__, experiment="a", model="open", connections=20)
+    records = [record._replace(new_connection=number % 5 == 0) for number, record in enumerate(run.records)]
+    crash = Event(EventKind.INJECTED, "crash", records[49].intended)
+    summary = summarize(replace(run, records=records, events=[crash]), [parse_requirement("service>=70%")])
+    assert "--connections keep" not in render(summary, "text")
 
 
 def test_replacements_pause_for_a_server_that_answers_a_connection_only_after_another_closes():

@@ -1,7 +1,7 @@
 """What differs between two sides, and whether it is the test or the system."""
 
 import json
-from dataclasses import fields
+from dataclasses import fields, replace
 from pathlib import Path
 from typing import get_args
 
@@ -17,6 +17,7 @@ from experimento.runs.run_folder import Run, read_run
 from experimento.system.file.schema import Experiment
 from experimento.system.reading import parse_system
 from experimento.system.suite import load_suite_system
+from tests.support.made_run import make_run
 
 SAME = Differences([], [], [], [])
 STORED_RUNS = sorted(path.parent for path in (ROOT / "tests" / "fixtures").glob("*/runs/*/run.json"))
@@ -316,3 +317,26 @@ def test_a_stored_run_compares_and_says_what_it_did_not_record(folder):
     if "experiment" in run.plan and "experiment_file" not in run.plan:
         unrecorded = compare_experiments([run], [own_run()]).unrecorded
         assert {"el archivo del experimento", "los archivos del sistema"} <= set(unrecorded)
+
+
+def make_open_run(*, replaces=False, **plan):
+    run = make_run(40, model="open", **plan)
+    return replace(run, records=[record._replace(new_connection=replaces) for record in run.records])
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "change"),
+    [
+        ({}, {"replaces": True, "connection_mode": "replace"}, ("keep", "replace")),  # 1.9.0 recorded nothing
+        ({}, {"replaces": True, "connections": 40}, ("keep", "replace")),  # 1.10.0 only marked its records
+        ({"replaces": True, "connections": 40}, {"connection_mode": "keep", "connections": 1}, ("replace", "keep")),
+        ({}, {"connection_mode": "keep", "is_connection_mode_chosen": True, "connections": 1}, None),
+        ({"replaces": True}, {"replaces": True, "connection_mode": "replace"}, None),
+        ({}, {"connection_mode": "replace", "connections": 40}, None),  # the server closed each connection itself
+    ],
+)
+def test_another_way_of_connecting_is_a_change_of_the_test_and_refuses_no_comparison(before, after, change):
+    runs = [make_open_run(**before), make_open_run(**after)]
+    expected = [Difference("conexiones (--connections)", *change)] if change else []
+    assert compare_experiments(runs[:1], runs[1:]).of_test == expected
+    assert not find_differences(runs)
