@@ -2,11 +2,13 @@
 
 A client is without service if its request fails, hangs far longer than usual, or gets the suite's `No disponible`. Each
 of these *symptoms* may also occur without a fault, so only a burst of one counts. Service is back with the first good
-request after the last burst, or with the last late answer if that comes later. Times are microseconds.
+request after the last burst, or with the last late answer if that comes later. If service comes back for a while and
+then fails again, those are two outages, and the longer one counts. Times are microseconds.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from itertools import pairwise
 from math import inf, log
 from typing import NamedTuple
@@ -32,14 +34,18 @@ _ODDS_IF_FLAWLESS = 10  # for one that begins with the injection, if the symptom
 _ODDS_TO_SUSPECT = 5  # a weaker burst does not count, but it prevents a pass
 _FLAWLESS_SAMPLE = 500  # after so many requests without a symptom, even 1 % of it is unlikely to be usual
 _USUAL_STREAK = 5  # a streak this long before the first fault shows that the service has bursts of its own
+_STABLE_TIME = 2_000_000  # of service, after which a further burst is another outage
 
 
 class Outage(NamedTuple):
     """What the clients saw of one injection. The three durations are infinite if service was not seen to return."""
 
     fault: ActiveFault
+    start: float  # the injection, unless a later outage was longer than the first
+    first_back: float  # when service returned for the first time
+    parts: int  # the outages that followed this injection; the durations are those of the longest
     duration: float  # the best estimate
-    shortest: float  # service was certainly away until this long after the injection; always finite
+    shortest: float  # service was certainly away for this long; always finite
     longest: float  # with the failures that may or may not be usual ones
     silence: float  # the longest time without a good answer, from the return of service until the undo
     resolution: float
@@ -70,8 +76,29 @@ class _Symptom(NamedTuple):
 class _End(NamedTuple):
     """The end of a burst."""
 
-    away: float  # the last time at which a client was without service
-    back: float  # infinite if service was not seen to return
+    last_seen_down: float  # the last time at which a client was without service
+    first_seen_up: float  # infinite if service was not seen to return
+
+
+class _Confidence(Enum):
+    """How sure it is that the fault caused a burst."""
+
+    POSSIBLE = auto()  # they may be usual failures, so they only raise the upper bound
+    LIKELY = auto()  # they count in the reported duration
+    CERTAIN = auto()  # they also raise the lower bound
+
+
+class _Candidate(NamedTuple):
+    """Failures that may be an outage, or a part of one."""
+
+    start: float  # when the first of their requests was sent
+    end: _End
+    confidence: _Confidence
+    is_burst: bool = True  # otherwise they are scattered, and service went on between them
+
+    @property
+    def does_count(self) -> bool:
+        return self.confidence is not _Confidence.POSSIBLE
 
 
 def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutService | None:
@@ -80,7 +107,7 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
     if not outages:
         return None
     gaps: list[ServiceGap] = [
-        {"start": outage.fault.started, "duration": _round_if_finite(outage.duration)} for outage in outages
+        {"start": round(outage.start), "duration": _round_if_finite(outage.duration)} for outage in outages
     ]
     return {
         "longest": _round_if_finite(max(outage.duration for outage in outages)),
@@ -213,30 +240,49 @@ def _find_symptom_bursts(
     return find_bursts(failed, symptom.usual, costs)
 
 
-def _iter_ends(
-    symptom: _Symptom, window: Flags, requests: _Requests, fault: ActiveFault
-) -> Iterator[tuple[_End, bool, bool]]:
-    """Yield the end of each possible burst of a symptom, whether it counts, and whether it is certain."""
+def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, fault: ActiveFault) -> Iterator[_Candidate]:
+    """Yield each stretch of a symptom that may be an outage."""
     rows = np.flatnonzero(window & (symptom.flags | requests.is_good))
     failed = symptom.flags[rows]
 
-    def locate_end(burst: Burst) -> _End:
+    def describe_burst(burst: Burst, confidence: _Confidence) -> _Candidate:
         end = _locate_end(rows[burst.first : burst.last + 1], window, requests)
-        return end if is_burst_over(burst, failed, symptom.usual) else end._replace(back=inf)
+        if not is_burst_over(burst, failed, symptom.usual):
+            end = end._replace(first_seen_up=inf)
+        return _Candidate(float(requests.sent[rows[burst.first]]), end, confidence)
 
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS):
         begins_with_fault = requests.sent[rows[burst.first]] < fault.injected + _HANG
-        is_unusual = begins_with_fault or failed[burst.first : burst.last + 1].sum() > 2 * symptom.usual_streak
-        yield locate_end(burst), is_unusual, is_unusual
+        is_longer_than_usual = failed[burst.first : burst.last + 1].sum() > 2 * symptom.usual_streak
+        is_unusual = begins_with_fault or is_longer_than_usual
+        yield describe_burst(burst, _Confidence.CERTAIN if is_unusual else _Confidence.POSSIBLE)
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS_TO_SUSPECT):
         if requests.sent[rows[burst.first]] <= fault.undone:
-            yield locate_end(burst), False, False
+            yield describe_burst(burst, _Confidence.POSSIBLE)
 
     # One failure under the fault is no burst, but the service was never seen to fail otherwise.
-    if symptom.flawless:
-        scattered = rows[failed & (requests.sent[rows] <= fault.undone)]
-        if len(scattered):
-            yield _locate_end(scattered, window, requests), symptom.flawless >= _FLAWLESS_SAMPLE, False
+    scattered = rows[failed & (requests.sent[rows] <= fault.undone)]
+    if symptom.flawless and len(scattered):
+        confidence = _Confidence.LIKELY if symptom.flawless >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
+        start = float(requests.sent[scattered[0]])
+        yield _Candidate(start, _locate_end(scattered, window, requests), confidence, is_burst=False)
+
+
+def _list_outage_starts(fault: ActiveFault, candidates: Sequence[_Candidate]) -> list[float]:
+    """Return the injection, and the start of each burst that follows an outage and then a time of stable service.
+
+    A watchdog ends a crash after 1 s, and the undo restarts the service 10 s later. That is no outage of 11 s.
+    """
+    starts: list[float] = [fault.started]
+    up_since = -inf
+    has_had_outage = False
+    for burst in sorted((candidate for candidate in candidates if candidate.is_burst), key=lambda burst: burst.start):
+        if burst.does_count and has_had_outage and burst.start - up_since >= _STABLE_TIME:
+            starts.append(burst.start)
+        has_had_outage |= burst.does_count
+        # The same burst may also be a suspect. Sorting is stable, so that one comes second.
+        up_since = max(up_since, burst.end.first_seen_up)
+    return starts
 
 
 def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _End:
@@ -254,9 +300,9 @@ def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _
     next_served = served_at.min(initial=inf)
     if len(later) and requests.is_late[last]:  # a closed load's users may pause before they ask again
         next_served = min(next_served, requests.ended[last])
-    back = max(next_served, late_answer)
-    away = min(back, max(requests.sent[last], requests.ended[bad_rows].max()))
-    return _End(float(away), float(back))
+    first_seen_up = max(next_served, late_answer)
+    last_seen_down = min(first_seen_up, max(requests.sent[last], requests.ended[bad_rows].max()))
+    return _End(float(last_seen_down), float(first_seen_up))
 
 
 def _measure_outage(
@@ -265,28 +311,39 @@ def _measure_outage(
     """Return one injection's outage. `following` is that of the next injection, into which this one may run."""
     sent = requests.sent[window]
     if not len(sent):
-        return Outage(fault, inf, 0.0, inf, 0.0, 0.0)
+        return Outage(fault, fault.started, inf, 1, inf, 0.0, inf, 0.0, 0.0)
+    candidates = [candidate for symptom in symptoms for candidate in _iter_candidates(symptom, window, requests, fault)]
+    counted = [candidate for candidate in candidates if candidate.does_count]
+    certain = [candidate for candidate in candidates if candidate.confidence is _Confidence.CERTAIN]
+    starts = _list_outage_starts(fault, candidates)
 
-    def measure(end: _End) -> float:
-        back = end.back
-        if back == inf and following:
+    def find_start(candidate: _Candidate) -> float:
+        return max((start for start in starts if start <= candidate.end.last_seen_down), default=fault.started)
+
+    def find_return(candidate: _Candidate) -> float:
+        if candidate.end.first_seen_up == inf and following:
             # If the next fault went unnoticed, its requests show that this outage was over.
-            back = following.fault.started + following.duration
-        return max(1.0, back - fault.started)
+            return following.first_back
+        return max(find_start(candidate) + 1, candidate.end.first_seen_up)
 
-    duration = shortest = longest = 0.0
-    resolution = _measure_spacing(sent)
-    for symptom in symptoms:
-        for end, does_count, is_certain in _iter_ends(symptom, window, requests, fault):
-            longest = max(longest, measure(end))
-            if does_count:
-                duration = max(duration, measure(end))
-            if does_count and end.back < inf:
-                resolution = max(resolution, end.back - end.away)
-            if is_certain:
-                shortest = max(shortest, end.away - fault.started)
-    silence = _measure_silence(requests, fault.started + duration, min(fault.undoing, float(sent[-1])))
-    return Outage(fault, duration, shortest, longest, silence, resolution)
+    def measure(candidate: _Candidate) -> float:
+        return find_return(candidate) - find_start(candidate)
+
+    worst = max(counted, key=measure, default=None)
+    first_outage = [candidate for candidate in counted if find_start(candidate) == fault.started]
+    last_back = max(map(find_return, counted), default=fault.started)
+    seen_ends = [candidate.end for candidate in counted if candidate.end.first_seen_up < inf]
+    return Outage(
+        fault,
+        start=find_start(worst) if worst else fault.started,
+        first_back=max(map(find_return, first_outage), default=fault.started),
+        parts=len(starts),
+        duration=measure(worst) if worst else 0.0,
+        shortest=max([0.0, *(candidate.end.last_seen_down - find_start(candidate) for candidate in certain)]),
+        longest=max(map(measure, candidates), default=0.0),
+        silence=_measure_silence(requests, last_back, min(fault.undoing, float(sent[-1]))),
+        resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
+    )
 
 
 def _measure_spacing(sent: Floats) -> float:

@@ -41,7 +41,7 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
     decided = Verdict.NOT_MET if is_refuted else Verdict.MET
 
     longest = max(outage.duration for outage in outages)
-    reason = "; ".join(filter(None, (_describe_longest(longest, len(outages)), doubt)))
+    reason = "; ".join(filter(None, (_describe_longest(longest, outages), doubt)))
     result = make_result(requirement, Verdict.INCONCLUSIVE if doubt else decided, reason)
     if longest == inf:
         result["unbounded"] = True
@@ -54,12 +54,16 @@ def _is_within(requirement: Requirement, time: float) -> bool:
     return COMPLIES[requirement.operator](time, requirement.value)
 
 
-def _describe_longest(longest: float, injections: int) -> str:
+def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:
     if not longest:
         return _("ningún cliente se quedó sin servicio")
     if longest == inf:
         return _("no se vio volver el servicio")
     time = format_duration(longest)
+    injections = len(outages)
+    if any(outage.parts > 1 for outage in outages):
+        parts = sum(outage.parts for outage in outages if outage.duration)
+        return _("hubo {n} cortes, y el más largo duró {time}", n=count(parts), time=time)
     if injections == 1:
         return _("el servicio volvió {time} después de la inyección", time=time)
     return _("en la peor de {n} inyecciones, el servicio volvió {time} después", n=count(injections), time=time)

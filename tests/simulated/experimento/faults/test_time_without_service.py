@@ -71,6 +71,18 @@ def test_a_drawn_outage_is_measured_to_a_few_requests(mode, users, usual) -> Non
         assert seconds - 0.1 <= duration <= seconds + 0.35 + blind
 
 
+@pytest.mark.parametrize("mode", ["error", "refuse", "pause", "hang"])
+@pytest.mark.parametrize("usual", [0, 0.01, 0.1])
+def test_two_outages_with_service_between_them_are_not_joined(mode, usual):
+    rng = random.Random(f"{mode} {usual}")
+    for seed in range(5):
+        first, between_them, second = rng.uniform(1.5, 5), rng.uniform(3, 6), rng.uniform(1.5, 5)
+        second_start = INJECTION + first + between_them
+        spans = ((INJECTION, INJECTION + first), (second_start, second_start + second))
+        (duration,) = measure(simulate_load(Service(spans, mode, usual=usual), seed=seed, seconds=40, hold=17))
+        assert duration == pytest.approx(max(first, second), abs=0.35)
+
+
 CASES = {  # the service, the load, the seconds without service, and the verdict on a limit of 2 s
     "nobody notices": (Service(), {}, 0, "met"),
     "usual failures": (Service(usual=0.1), {}, 0, "met"),
@@ -84,7 +96,9 @@ CASES = {  # the service, the load, the seconds without service, and the verdict
     "one replica of three": (down(5, broken=1 / 3), {}, 5, "not_met"),
     "one paused replica of three": (down(5, broken=1 / 3, mode="pause"), {}, 5, "not_met"),
     "a cache hides the start": (down(10, after=6), {}, 10, "not_met"),
-    "a second part after the undo": (Service(((7, 7.8), (20, 21)), usual=0.05), {}, 14, "not_met"),
+    "a second outage after the undo": (Service(((7, 7.8), (20, 21)), usual=0.05), {}, 1, "met"),
+    "a long second outage": (Service(((7, 7.8), (12, 17))), {}, 5, "not_met"),
+    "service is back for only a moment": (Service(((7, 7.8), (8.5, 9.5))), {}, 2.5, "not_met"),
     "every user hangs": (down(0.5, mode="hang"), {"users": 1}, 3, "not_met"),
     "it never returns": (down(inf), {}, inf, "not_met"),
     "a replica never returns": (down(inf, broken=1 / 3), {}, inf, "not_met"),
