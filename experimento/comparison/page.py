@@ -392,6 +392,7 @@ def _draw_detections(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
 
 def _iter_limits(test: JudgedSides) -> Iterator[Text]:
     """Yield what the difference in availability does and does not show."""
+    yield from map(_quote, _label_notes(test, _list_usual_answers))
     yield from map(_quote, _label_notes(test, _list_possible_rises))
     for figure in test.figures if test.has_comparable_wholes else ():
         if figure.rank is None and figure.change is not Change.UNKNOWN:
@@ -404,6 +405,16 @@ def _iter_limits(test: JudgedSides) -> Iterator[Text]:
         yield _("Hay una sola ejecución por lado. Para saber si el resultado se repite, compare tres o más por lado.")
     if any(judged.run.windows for judged in test.runs):
         yield _("Las cifras no cuentan las ventanas de mantenimiento; los gráficos sí las muestran.")
+
+
+def _list_usual_answers(judged: JudgedRun) -> list[str]:
+    """Say why `masked` exceeds the share of `Disponible`, as 9 % does 3 % for the same requests."""
+    shares = judged.summary.get("masked", {}).get("unavailable")
+    is_shown = any(result["subject"] == MASKED for result in judged.results.values())
+    if not (is_shown and shares and shares["usual"] and shares["during"]):
+        return []
+    sentence = N_("«masked» supera la cifra de «Disponible», porque descuenta el {usual} habitual de «No disponible»")
+    return [_(sentence, usual=percent(shares["usual"]))]
 
 
 def _list_possible_rises(judged: JudgedRun) -> list[str]:
