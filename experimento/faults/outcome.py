@@ -72,7 +72,11 @@ class FaultResult:
 
     @property
     def broken(self) -> bool:
-        return bool(self.lost or self.duplicated)
+        """Whether requests were lost or duplicated, beyond what a met requirement allows."""
+        allowed = (self.summary.get("accounting") or {}).get("allowed", ())
+        has_losses = self.lost and "lost" not in allowed
+        has_duplicates = self.duplicated and "duplicated" not in allowed
+        return bool(has_losses or has_duplicates)
 
 
 def measure_result(

@@ -24,7 +24,7 @@ from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts, withhold_figures
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
-from experimento.runs.models import Sample, StoredFinding
+from experimento.runs.models import FindingKind, Sample, StoredFinding
 from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
 from experimento.stats.requirements import MetricKind, Requirement
@@ -118,6 +118,25 @@ def account_for_requests(run: Run) -> Requests:
     return requests
 
 
+def note_allowances(accounting: Accounting, results: Sequence[RequirementResult]) -> None:
+    """Note the findings that a met requirement allows, as `lost<=40` allows 12 lost requests."""
+    met_subjects = {result["subject"] for result in results if result["verdict"] == Verdict.MET}
+    if allowed := [name for name in FINDINGS if accounting[name]["count"] and name in met_subjects]:
+        accounting["allowed"] = [*allowed]
+
+
+def count_unallowed(accounting: Accounting, name: FindingKind) -> int:
+    """Return the count of a kind of finding; 0 if a met requirement allows it."""
+    return 0 if name in accounting.get("allowed", ()) else accounting[name]["count"]
+
+
+def is_broken(accounting: Accounting, *, is_application: bool) -> bool:
+    """Return whether the counts do not add up, or have a finding that no met requirement allows."""
+    # An application's work on refused requests leaves the account of the accepted ones intact.
+    names = [name for name in FINDINGS if not (is_application and name == "unexpected")]
+    return not accounting["balanced"] or any(count_unallowed(accounting, name) for name in names)
+
+
 def account_for_checks(run: Run) -> Accounting | None:
     """Summarise the reconciliation, adding each sample's trail. Return None if the run has none."""
     reconciliation = run.reconciliation
@@ -128,11 +147,7 @@ def account_for_checks(run: Run) -> Accounting | None:
     findings = {name: _summarize_findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
     findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
-    # An application's work on refused requests leaves the account of the accepted ones intact.
     is_application = "experiment" in run.plan
-    clean = balanced and not any(
-        findings[name]["count"] for name in FINDINGS if not (is_application and name == "unexpected")
-    )
     unknown = counts["cut"] + sum(record.outcome is RequestOutcome.ACCEPTED and not record.id for record in run.records)
     partial = bool(reconciliation.get("partial"))
     accounting: Accounting = {
@@ -148,11 +163,12 @@ def account_for_checks(run: Run) -> Accounting | None:
         "unexpected": findings["unexpected"],
         "altered": findings["altered"],
         "balanced": balanced,
-        "clean": clean,
+        "clean": False,
         "unknown": unknown,
         "partial": partial,
         "complete": not (unknown or partial or counts["in_flight"]),
     }
+    accounting["clean"] = not is_broken(accounting, is_application=is_application)
     # Earlier releases did not look for refused requests.
     refused = sum(record.outcome is RequestOutcome.REFUSED for record in run.records) if is_application else 0
     unchecked = reconciliation.get("unchecked", {"unexpected": refused})

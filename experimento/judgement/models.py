@@ -138,9 +138,9 @@ class MaskedShare(Share):
 
 
 class ServiceGap(TypedDict):
-    """The time from one injection until service was back."""
+    """The time from one injection until service was back. Of several outages, it is the longest."""
 
-    start: int  # the injection began
+    start: int  # the injection began, or that later outage did
     duration: int | None  # 0 if no client noticed; None if service was not seen to return
 
 
@@ -222,6 +222,7 @@ class Accounting(TypedDict):
     altered: FindingSummary
     balanced: bool  # the final states add up to `accepted`
     clean: bool  # balanced, and without findings other than an application's work on refused requests
+    allowed: NotRequired[list[str]]  # the findings that a met requirement, such as `lost<=40`, allows
     unknown: int  # `cut` plus the accepted requests without an id
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     from_monitor: NotRequired[bool]  # the answers come from the monitor's API, and no file was compared

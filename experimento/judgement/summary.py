@@ -22,6 +22,8 @@ from experimento.judgement.accounting import (
     account_for_checks,
     account_for_requests,
     explain_unreconciled,
+    is_broken,
+    note_allowances,
     sample_trails,
 )
 from experimento.judgement.added_answers import compare_answers
@@ -114,6 +116,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     """Judge a run and return its summary."""
     facts = _Facts(run, requirements, measure_run(run), account_for_checks(run))
     decision = _decide_verdict(facts)
+    if facts.accounting:
+        note_allowances(facts.accounting, decision.results)
     summary = _collect_figures(facts, decision)
     _add_notes(summary, facts)
     _add_fault_figures(summary, facts)
@@ -138,8 +142,8 @@ def _decide_verdict(facts: _Facts) -> _Decision:
 
 
 def _choose_exit(facts: _Facts, verdict: Verdict) -> Exit:
-    """Return the exit code. A lost, duplicated or altered request outranks any verdict."""
-    if facts.accounting and not facts.accounting["clean"]:
+    """Return the exit code. A lost, duplicated or altered request outranks any verdict, unless one allows it."""
+    if facts.accounting and is_broken(facts.accounting, is_application=not facts.is_of_suite):
         return Exit.BROKEN
     return _EXITS[verdict]
 

@@ -4,6 +4,7 @@ from datetime import UTC, datetime
 
 from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
+from experimento.exits import Exit
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import count_partly_read, describe_requirement_verdict, explain_partly_read
@@ -44,7 +45,7 @@ def _judge_requirement(requirement: RequirementResult, partly_read: int) -> Case
 def _judge_accounting(summary: Summary) -> Case:
     name = "contabilidad"
     accounting = summary["accounting"]
-    if accounting is not None and not accounting["clean"]:
+    if accounting is not None and summary["exit"] == Exit.BROKEN:
         numbers = {_(FINDING_TITLES[kind]).lower(): get_measured_count(accounting, kind) for kind in FINDINGS}
         counts = ", ".join(f"{title}: {'—' if number is None else number}" for title, number in numbers.items())
         message = _("los testigos no concuerdan ({counts})", counts=counts)

@@ -6,7 +6,9 @@ from typing import Any
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, ngettext
+from experimento.exits import Exit
 from experimento.judgement import wording
+from experimento.judgement.accounting import count_unallowed
 from experimento.judgement.models import EventEntry, Share, Summary, TimeAvailability, TrailSample
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output.document import (
@@ -272,13 +274,15 @@ def tabulate_accounting(summary: Summary, headline: str) -> Columns:
         return Columns(tables)  # a single source has nothing to disagree with
     findings: list[list[Text]] = [
         [
-            mark(Tone.BAD if accounting[name]["count"] else None, _(FINDING_TITLES[name])),
+            mark(Tone.BAD if count_unallowed(accounting, name) else None, _(FINDING_TITLES[name])),
             count(get_measured_count(accounting, name)),
         ]
         for name in FINDINGS
     ]
-    if not accounting["clean"]:
+    if summary["exit"] == Exit.BROKEN:
         result = Marked(Tone.BAD, headline)
+    elif not accounting["clean"]:
+        result = Marked(Tone.GOOD, _("Dentro de lo que permiten los requisitos"))
     elif not accounting.get("complete", True):
         result = Marked(Tone.UNSURE, _("La contabilidad está incompleta"))
     else:

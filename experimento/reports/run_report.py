@@ -13,7 +13,7 @@ from comun.i18n.language import _
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.judgement import wording
-from experimento.judgement.accounting import explain_unchecked
+from experimento.judgement.accounting import count_unallowed, explain_unchecked
 from experimento.judgement.judging import is_closed_model
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.unmeasured import get_measured_count
@@ -337,9 +337,10 @@ def get_headline(summary: Summary) -> str:
         return wording.qualify_if_partly_read(_(wording.HEADLINES[Exit(summary["exit"])]), summary)
     if accounting is None or is_contradictory(summary):
         return _(wording.HEADLINES[Exit.BROKEN])
-    if not accounting["duplicated"]["count"]:
+    if not count_unallowed(accounting, "duplicated"):
         return _("Hay peticiones perdidas")
-    return _("Hay peticiones perdidas y duplicadas") if accounting["lost"]["count"] else _("Hay peticiones duplicadas")
+    has_losses = count_unallowed(accounting, "lost")
+    return _("Hay peticiones perdidas y duplicadas") if has_losses else _("Hay peticiones duplicadas")
 
 
 def format_requirement(item: RequirementResult, paint: Paint = plain) -> str:
@@ -373,9 +374,9 @@ def _is_acceptance_only(summary: Summary) -> bool:
 
 def is_contradictory(summary: Summary) -> bool:
     """Return whether broken accounting puts the figures in doubt, as opposed to being a measured loss or duplicate."""
-    if (accounting := summary["accounting"]) is None or accounting["clean"]:
+    if (accounting := summary["accounting"]) is None or summary["exit"] != Exit.BROKEN:
         return False
-    if not accounting["balanced"] or accounting["partial"] or accounting["altered"]["count"]:
+    if not accounting["balanced"] or accounting["partial"] or count_unallowed(accounting, "altered"):
         return True
     # In the suite itself, any other finding means that the log files differ from the ledger.
     is_suite = "experiment" not in summary["run"]["plan"]
