@@ -23,7 +23,7 @@ _NOISE = re.compile(
     r"|(?:Time|Duración): [\d.,]+ ms.*|sep=.|#TYPE .*|# .*|```\w*"
 ).fullmatch
 _RECORD = re.compile(r"-\[ RECORD \d+ \].*|\*+ \d+\. row \*+").fullmatch
-_INVISIBLE = re.compile("\x1b\\[[0-9;]*[mK]|[\u200b\u200e\u200f\u2060]")  # terminal colours, zero-width marks
+INVISIBLE = re.compile("\x1b\\[[0-9;]*[mK]|[\u200b\u200e\u200f\u2060]")  # terminal colours, zero-width marks
 _OPENING = re.compile(r'[\t,;|] ?"')
 _CLOSING = re.compile(r'(?>[^"]|"")*+"(?:[\t,;|]|\s*$)').match
 _CELL_LINES = 100  # maximum lines of one quoted cell
@@ -105,7 +105,7 @@ def _join_quoted_lines(lines: Sequence[str]) -> Iterator[Line]:
             if last is not None and _CLOSING(lines[last]):
                 text = " ".join(lines[number - 1 : last + 1])
                 consumed_lines = last + 1
-        yield number, text if text.isprintable() else _INVISIBLE.sub("", text)
+        yield number, text if text.isprintable() else INVISIBLE.sub("", text)
 
 
 def _is_rule(line: str) -> bool:

@@ -9,6 +9,7 @@ from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import IO
 
@@ -17,6 +18,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
+from comun.inputs.tables import INVISIBLE
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
 from comun.shell import mask_output, running_command
 from comun.text import clean
@@ -109,12 +111,17 @@ def _count_listed_ids(lines: Sequence[str], name: object, ids: Collection[str], 
 def _count_matches(lines: Iterable[str], path: Path, pattern: re.Pattern[str]) -> Effects:
     effects = Effects()
     group = min(pattern.groups, 1)
-    for match in filter(None, map(pattern.search, lines)):
+    for match in filter(None, map(partial(_search_line, pattern), lines)):
         if name := match[group]:
             effects[name] = effects.get(name, 0) + 1
             if len(effects) > ENTRY_LIMIT:
                 raise UnreadableText(path, _("supera el límite de {n} ids", n=count(ENTRY_LIMIT)))
     return effects
+
+
+def _search_line(pattern: re.Pattern[str], line: str) -> re.Match[str] | None:
+    """Search a line without its colours, unless the pattern needs them."""
+    return ("\x1b" in line and pattern.search(INVISIBLE.sub("", line))) or pattern.search(line)
 
 
 def _find_last_rotation(path: Path) -> float:
