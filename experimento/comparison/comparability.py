@@ -56,6 +56,7 @@ LOAD_LABELS = {  # plan keys that define the load, with their labels
     "timeout": N_("espera máxima (s)"),
     "deadline": N_("plazo (s)"),
     "reconciled": N_("conciliada"),
+    "timed_by_witness": N_("trabajo cronometrado con los testigos"),
 }
 _STOCK = "stock"  # the name of the baseline, which is part of the suite
 _STOCK_FILE = "experimento/faults/stock.toml"

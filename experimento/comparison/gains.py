@@ -5,7 +5,7 @@ sooner, a longer load may dilute it, or the sample may be lucky. Each of those i
 """
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from math import comb, inf
 from statistics import median
@@ -20,6 +20,7 @@ from experimento.exits import Exit
 from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
 from experimento.judgement.models import Detection
+from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings
 from experimento.runs.edits import warn_of_edits_during_load
 from experimento.stats.intervals import Flags, ShareSample, binomial_p_value, bound_rise
@@ -88,9 +89,27 @@ def list_gains(test: JudgedSides) -> list[Gain]:
     if Benefit.MASKING in requirement_by_benefit and _has_outages(test):  # `service>=99%` may be about a watchdog
         requirement_by_benefit.setdefault(Benefit.RECOVERY, None)
     return [
-        Gain(benefit, wanted, _COMPARERS[benefit](test, wanted), tuple(_iter_obstacles(test, benefit)))
+        Gain(benefit, wanted, _compare_figure(test, benefit, wanted), tuple(_iter_obstacles(test, benefit)))
         for benefit, wanted in requirement_by_benefit.items()
     ]
+
+
+def _compare_figure(test: JudgedSides, benefit: Benefit, requirement: Requirement | None) -> Change:
+    """Return a change only if it also holds with the worse side's work as early as its witnesses allow."""
+    if benefit is Benefit.RECOVERY and any("unmeasured" in run.summary["time_without_service"] for run in test.runs):
+        return Change.UNKNOWN
+    change = _COMPARERS[benefit](test, requirement)
+    if not (change.is_real and any(judged.run.ends for judged in test.runs)):
+        return change
+
+    def assume_best(side: Side) -> Side:
+        return [replace(judged, measures=assume_earliest_ends(judged.run, judged.measures)) for judged in side]
+
+    if change is Change.BETTER:
+        closest = replace(test, before=assume_best(test.before))
+    else:
+        closest = replace(test, after=assume_best(test.after))
+    return change if _COMPARERS[benefit](closest, requirement) is change else Change.NONE
 
 
 def has_better_verdict(test: JudgedSides) -> bool:
@@ -113,7 +132,8 @@ def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | No
 
 def _has_outages(test: JudgedSides) -> bool:
     """Return whether clients were without service on both sides, so that the tactic at best shortens that."""
-    return all(judged.summary.get("time_without_service", {"longest": 0})["longest"] != 0 for judged in test.runs)
+    figures = [judged.summary.get("time_without_service") for judged in test.runs]
+    return all(figure and figure["longest"] != 0 and "unmeasured" not in figure for figure in figures)
 
 
 def _iter_obstacles(test: JudgedSides, benefit: Benefit) -> Iterator[Obstacle]:

@@ -56,7 +56,7 @@ _ROWS = (
     (KeyClass.SYSTEM, "ALERT_", "PING_URL PING_INTERVAL"),
     # `run.json`.
     (KeyClass.TEST, "run.", "model threads pause lockstep rate arrivals shape replay maintenance timeout deadline"),
-    (KeyClass.TEST, "run.", "request reconciled fault receptor_availability connection_mode"),
+    (KeyClass.TEST, "run.", "request reconciled timed_by_witness fault receptor_availability connection_mode"),
     (KeyClass.SYSTEM, "run.", "system_files"),
     (KeyClass.NONE, "run.", "experiment_file made_with made_with.settings"),  # each of their keys has its own class
     (KeyClass.NONE, "run.", "version experiment seed requests duration planned sequential"),
@@ -66,7 +66,7 @@ _ROWS = (
     (KeyClass.NONE, "run.", "receptor_has_outages replaced_receptors"),
     # What happened in the run.
     (KeyClass.NONE, "run.", "started ended joined interrupted abandoned recorded evidence events_from generator"),
-    (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks"),
+    (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks buffered_witnesses"),
     (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie"),
     (KeyClass.TEST, "run.made_with.", "machine clock"),
     (KeyClass.SYSTEM, "run.made_with.", "application services"),

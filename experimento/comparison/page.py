@@ -457,7 +457,7 @@ def _build_latencies(test: JudgedSides) -> Section:
         notes.append(_("Entre dos ejecuciones sueltas, una diferencia de tiempo también puede deberse a la máquina."))
     if any(judged.run.plan.get("surplus_checks") for judged in test.runs):
         rows.append([*_build_row(_("Consultas añadidas por reintentos u otros clientes"), test, _format_surplus), ""])
-    latency_notes = _label_notes(test, lambda judged: [judged.summary.get("latency_note", "")])
+    latency_notes = _label_notes(test, lambda judged: [wording.join_latency_notes(judged.summary)])
     blocks: Document = [
         Table([_("Cifra"), *map(_, _SIDE_TITLES), _("Diferencia")], rows, is_prose=True),
         Paragraph([*map(_quote, latency_notes)], Emphasis.WARNING),

@@ -221,6 +221,8 @@ def _describe_detection(side: Side) -> str:
 
 
 def _describe_outages(side: Side) -> str:
+    if any("unmeasured" in judged.summary["time_without_service"] for judged in side):
+        return _("sin medir")
     times: Sequence[float] = list_outage_times(side)
     if max(times) == inf:
         return _("sin límite (no se vio volver el servicio)")

@@ -20,6 +20,7 @@ from experimento.judgement.measures import (
 from experimento.judgement.periods import split_by_fault
 from experimento.judgement.summary import summarize
 from experimento.judgement.unmeasured import get_measured_count
+from experimento.judgement.witness_times import assume_earliest_ends, flag_borderline
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs.latency import END_TO_END
 from experimento.runs.models import FaultTimes
@@ -69,6 +70,8 @@ class FaultResult:
     watched: int | None = None  # how long the load continued after the undo; negative if it stopped earlier
     undecided: int = 0  # requests whose end is unknown, or that a limit of the load generator ended
     times: FaultTimes | None = None  # what divided the run into the three phases
+    borderline: int = 0  # requests that the witnesses show neither on time nor late
+    is_recovery_unclear: bool = False  # it is within the limit only if the work ended before the witnesses showed it
 
     @property
     def broken(self) -> bool:
@@ -105,14 +108,8 @@ def measure_result(
     periods = split_by_fault(run, measures, times)
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
-    recovered = measure_recovery(_discount_stalls(run, measures), injected, undone, required)
-    if run.observations is not None and (spans := list_fault_spans(run)):
-        earlier = [
-            measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
-            for (start, end), (following, _end) in pairwise(spans)
-        ]
-        # A recovery that the next injection cut short says nothing about its duration.
-        recovered = None if recovered is None else max([recovered, *(time for time in earlier if time is not None)])
+    recovery = _measure_slowest_recovery(run, measures, times, required)
+    earliest = assume_earliest_ends(run, measures)
     return FaultResult(
         name=fault.name,
         injected=injected,
@@ -127,14 +124,35 @@ def measure_result(
         held=accounting["in_flight"] if accounting else 0,
         unknown=unknown,
         outage=find_longest_wait(run.records),
-        recovery=None if recovered is None or back is None else max(recovered, back - undone),
+        recovery=recovery,
         steady=steady,
         required=required,
         summary=summary,
         watched=max((record.intended for record in run.records), default=0) - undone,
         undecided=count_unknown_outcomes(run, measures) + sum(record.client_limit for record in run.records),
         times=times,
+        borderline=int(flag_borderline(run, measures).sum()),
+        is_recovery_unclear=bool(run.ends)
+        and _is_within_limit(fault, _measure_slowest_recovery(run, earliest, times, required))
+        and not _is_within_limit(fault, recovery),
     )
+
+
+def _measure_slowest_recovery(run: Run, measures: Measures, times: FaultTimes, required: float) -> int | None:
+    recovered = measure_recovery(_discount_stalls(run, measures), times["injected"], times["undone"], required)
+    if recovered is None or times["back"] is None:
+        return None
+    spans = list_fault_spans(run) if run.observations is not None else []
+    earlier = [
+        measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
+        for (start, end), (following, _end) in pairwise(spans)
+    ]
+    # A recovery that the next injection cut short says nothing about its duration.
+    return max(recovered, times["back"] - times["undone"], *(time for time in earlier if time is not None))
+
+
+def _is_within_limit(fault: Fault, recovery: int | None) -> bool:
+    return recovery is not None and recovery <= fault.recovers * 1e6
 
 
 def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
@@ -143,7 +161,7 @@ def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
     `service` and `held` are descriptive: neither one by itself makes `decide_exit` return NOT_MET.
     """
     service = found.whole.service
-    best_share = (service.good + found.undecided) / max(1, service.total)
+    best_share = (service.good + found.undecided + found.borderline) / max(1, service.total)
     subjects = {item["subject"] for item in found.summary.get("requirements", ())}
     is_about_service = "service" in subjects or subjects.isdisjoint((MASKED, TIME_WITHOUT_SERVICE, FAILED, *OF_MONITOR))
     conditions = {
@@ -175,8 +193,10 @@ def decide_exit(fault: Fault, found: FaultResult) -> Exit:
 def _is_recovered(fault: Fault, outcome: FaultResult) -> bool | None:
     """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
-    if fault.name == NOTHING or (outcome.recovery is not None and outcome.recovery <= limit):
+    if fault.name == NOTHING or _is_within_limit(fault, outcome.recovery):
         return True
+    if outcome.is_recovery_unclear:
+        return None
     if outcome.undecided or outcome.summary.get("gaps"):  # requests with an unknown end look like failures
         return None
     return None if outcome.recovery is None and outcome.watched is not None and outcome.watched < limit else False

@@ -39,6 +39,7 @@ from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
 from experimento.judgement.models import Summary
+from experimento.judgement.wording import lacks_work_times
 from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import store_fault_times
@@ -83,7 +84,10 @@ class FaultRun:
     def recovery(self) -> int | None:
         """The microseconds to recover; None if that was not seen, or if there was no fault to recover from."""
         had_fault = self.fault.name != NOTHING and self.was_injected
-        return self.result.recovery if self.result and had_fault else None
+        if not (self.result and had_fault) or self.result.is_recovery_unclear:
+            return None
+        is_unmeasured = self.result.recovery == 0 and "service" in self.summary and lacks_work_times(self.summary)
+        return None if is_unmeasured else self.result.recovery
 
     @property
     def shortfalls(self) -> list[str]:

@@ -273,7 +273,9 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
         return
     if result.held or not fault_run.was_injected:  # those have their own lines
         return
-    if is_unobserved(fault_run.fault, result):
+    if result.is_recovery_unclear:
+        yield _("los testigos no muestran con suficiente precisión cuándo se recuperó")
+    elif is_unobserved(fault_run.fault, result):
         yield _("la carga terminó antes de que se viera la recuperación")
 
 

@@ -22,7 +22,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts, withhold_figures
-from experimento.runs.latency import PERCENTILES
+from experimento.runs.latency import END_TO_END, PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import FindingKind, Sample, StoredFinding
 from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
@@ -188,7 +188,7 @@ def account_for_checks(run: Run) -> Accounting | None:
 def explain_unreconciled(run: Run, requirement: Requirement | None = None) -> str:
     """Explain why the final states of a run's accepted requests are unknown, and what a `requirement` would need."""
     if "experiment" in run.plan and not run.expects_reconciliation:
-        if requirement and requirement.kind is MetricKind.TIME:
+        if requirement and requirement.kind is MetricKind.TIME and requirement.subject != END_TO_END:
             return _("no se puede comprobar sin diarios ([app]), que registran cuándo termina cada tarea")
         if requirement and requirement.subject in ("altered", "unanswered", "in_flight"):
             return _("no se puede comprobar: {why}", why=_(_BLIND_SPOTS[requirement.subject]))

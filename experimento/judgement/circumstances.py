@@ -38,7 +38,7 @@ _SOURCES = ("supervisor", "monitor")  # of events
 _PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
     *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
-    "independent_tasks",
+    *("independent_tasks", "timed_by_witness", "buffered_witnesses"),
     "system_options",
     "replaced_receptors",
     "surplus_checks",
@@ -101,6 +101,7 @@ def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int 
     if partly_read:
         caveats.append(explain_partly_read(partly_read))
     caveats += list_client_caveats(plan)
+    caveats += map(_explain_buffered_witness, plan.get("buffered_witnesses", ()))
     if surplus := plan.get("surplus_checks"):
         caveats.append(_explain_surplus_checks(surplus))
     if tasks := plan.get("independent_tasks"):
@@ -245,6 +246,14 @@ def doubt_injection(summary: Summary) -> str:
     return _(
         "nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
         "monitor. Compruébelo en su sistema, o añada confirm_url o confirm_command al [[fault]]."
+    )
+
+
+def _explain_buffered_witness(name: str) -> str:
+    return _(
+        "el testigo «{name}» crece a bloques y puede tener un búfer, así que el trabajo pudo terminar antes de lo que "
+        "se muestra. Escriba cada resultado al momento: con flush=True, PYTHONUNBUFFERED=1 o un commit por trabajo",
+        name=clean(name),
     )
 
 

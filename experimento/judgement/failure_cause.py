@@ -161,9 +161,9 @@ def _explain_requests(run: Run, measures: Measures, failed: Flags, total: int, l
         return sentence + _quote_main_reason(groups[kind])
 
     cause = describe(failure)
-    if failure is RequestFailure.LATE and stage == END_TO_END:
+    if failure is RequestFailure.LATE and stage == END_TO_END and run.timed_hops:
         cause += f"; {_locate_wait(run, measures, is_slow)}"
-    elif failure is RequestFailure.UNFINISHED and flag_late(measures).any():
+    elif failure is RequestFailure.UNFINISHED and flag_late(measures).any() and run.timed_hops:
         # An unfinished trail may lack hops that took place, so only the late answers show where the backlog is.
         cause += f"; {_locate_wait(run, measures, flag_late(measures))}"
     if len(other_failures) == 1:

@@ -37,6 +37,12 @@ from experimento.judgement.models import Accounting, RequirementResult
 from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.time_without_service_verdict import judge_time_without_service
 from experimento.judgement.unmeasured import withhold_figures
+from experimento.judgement.witness_times import (
+    assume_earliest_ends,
+    describe_resolution,
+    explain_coarse_times,
+    flag_borderline,
+)
 from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
@@ -94,6 +100,8 @@ def judge_requirements(
 
     items = [judge(requirement) for requirement in requirements]
     renewals = explain_renewals(run.plan)
+    resolution = describe_resolution(measures)
+    borderline = int(flag_borderline(run, measures).sum())
     for item in items:
         item["groups_time"] = item["groups"] and item.get("groups_time")
         if item["verdict"] != Verdict.NOT_MET:
@@ -102,6 +110,10 @@ def judge_requirements(
         item.pop("counts", None)
         if renewals and item["subject"] in (GET, END_TO_END):
             item["reason"] += f"; {renewals}"
+        if borderline and item["subject"] == "service":
+            item["reason"] += "; " + _("de {n} no se sabe si terminaron a tiempo", n=count(borderline))
+        if resolution and item["subject"] in ("service", FAILED, END_TO_END):
+            item["reason"] += f"; {resolution}"
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))
@@ -120,15 +132,23 @@ def _judge_requests(
         else _judge_requirement(run, measures, requirement, assumption)
         for requirement in requirements
     ]
+    earliest = assume_earliest_ends(run, measures)
+    if run.ends:
+        items = [
+            _downgrade_if_coarsely_timed(item, _judge_requirement(run, earliest, requirement, assumption), run)
+            if requirement.kind is not MetricKind.COUNT
+            else item
+            for item, requirement in zip(items, requirements, strict=True)
+        ]
     if unknown := count_unknown_outcomes(run, measures):
-        best_case = count_as_served(measures, unknown)
+        best_case = count_as_served(earliest, unknown)
         items = [
             _downgrade_if_outcomes_unknown(item, _judge_requirement(run, best_case, requirement, assumption), unknown)
             if requirement.kind is not MetricKind.COUNT
             else item
             for item, requirement in zip(items, requirements, strict=True)
         ]
-    if discounted := discount_client_limits(run, measures):
+    if discounted := discount_client_limits(run, earliest):
         best_case = count_as_served(discounted[0], unknown)
         cause = discounted[1]
         items = [
@@ -138,7 +158,7 @@ def _judge_requests(
             for item, requirement in zip(items, requirements, strict=True)
         ]
     return [
-        _weigh_new_connections(item, run, measures, requirement)
+        _weigh_new_connections(item, run, earliest, requirement)
         for item, requirement in zip(items, requirements, strict=True)
     ]
 
@@ -162,7 +182,8 @@ def _judge_count(run: Run, measures: Measures, accounting: Accounting | None, re
     if not total:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se hizo ninguna petición"))
     not_served = int((~measures.served).sum())
-    best_case, _cause = discount_client_limits(run, measures) or (measures, "")
+    earliest = assume_earliest_ends(run, measures)
+    best_case, _cause = discount_client_limits(run, earliest) or (earliest, "")
     failed = int((~count_as_served(best_case, count_unknown_outcomes(run, measures)).served).sum())
     reason = _("peticiones sin servir: {n} de {total}", n=count(failed), total=count(total))
     if not_served > failed:
@@ -179,6 +200,19 @@ def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) ->
     return _withhold_verdict(
         item, _("{reason}; de {n} no se sabe cómo terminaron", reason=_drop_refutation(item), n=count(unknown))
     )
+
+
+def _downgrade_if_coarsely_timed(item: Item, best_case: Item, run: Run) -> Item:
+    """Downgrade a NOT_MET that does not hold if each request ended as early as the witnesses allow."""
+    if item["verdict"] == best_case["verdict"] == Verdict.NOT_MET:
+        return {**item, "chance": best_case["chance"]}  # it decides whether one of several requirements fails the run
+    if item["verdict"] != Verdict.NOT_MET and not _is_undecidable(item, best_case):
+        return item
+    if best_case.get("spent", 0) > 1:  # it misses the target too, so the readings are not what leaves it open
+        return best_case
+    result = _withhold_verdict(item, f"{_drop_refutation(item)}; {explain_coarse_times(run)}")
+    withhold_figures(result, "observed")
+    return result
 
 
 def _is_undecidable(item: Item, best_case: Item) -> bool:
@@ -263,8 +297,9 @@ def _explain_missing_evidence(run: Run, requirement: Requirement) -> str:
         return _("no se puede comprobar: solo el receptor de la suite informa de su estado; use service y «where»")
     if not run.reconciled and requirement.subject not in ("service", GET):
         return explain_unreconciled(run, requirement)
-    is_untimed = requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.timed_hops
-    return _(_UNTIMED) if is_untimed else ""
+    is_untimed = requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.has_end_times
+    is_absent_hop = requirement.kind is MetricKind.TIME and requirement.subject not in (GET, END_TO_END, *run.hops)
+    return _(_UNTIMED) if is_untimed or is_absent_hop else ""
 
 
 def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:

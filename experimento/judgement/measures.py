@@ -35,6 +35,7 @@ class Measures:
     stages: dict[str, Floats]  # latency of the GET, of each hop and end to end
     request: str = ""  # the request's description, for systems other than the suite
     is_unjudged: bool = False  # no request has a known result, so `served` is no measurement
+    end_margin: Floats | None = None  # if witnesses timed the work, how much earlier each request may have ended
 
 
 def compute_time_weights(intended: NDArray[np.int64]) -> Floats:
@@ -100,6 +101,12 @@ def measure_run(run: Run) -> Measures:
         **dict(zip(hops, np.diff(hop_times, axis=1, prepend=start[:, None]).T, strict=True)),
         END_TO_END: hop_times[:, -1] - start if hops else np.full(len(rows), np.nan),
     }
+    end_margin = None
+    if run.ends:
+        bounds = np.array([run.ends.get(record.id or "", (None, None)) for record in rows], float).reshape(-1, 2)
+        earliest, latest = np.maximum(0, bounds.T - start)
+        stages[END_TO_END] = np.where(accepted, latest, np.nan)
+        end_margin = np.nan_to_num(latest - earliest)
     answered = accepted & ~earlier & np.isin(status, _ANSWERED)
     late = stages[END_TO_END] > run.deadline * 1e6  # an answer with an unknown time is not late
     in_time = answered & ~late
@@ -114,6 +121,7 @@ def measure_run(run: Run) -> Measures:
         available=accepted & (status == Status.AVAILABLE),
         stages=stages,
         request=run.plan.get("request") or "",
+        end_margin=end_margin,
     )
     return replace(measures, is_unjudged=not measures.served.any() and is_wholly_unjudged(run, measures))
 

@@ -150,6 +150,7 @@ class TimeWithoutService(TypedDict):
     longest: int | None  # None if any gap is unbounded
     resolution: int  # how far a duration can be off: about the time between two requests
     gaps: list[ServiceGap]  # one for each injection, in time order
+    unmeasured: NotRequired[list[str]]  # ["longest"] if it says nothing about the work, which was not timed well enough
 
 
 class ReportedShare(Share):
@@ -454,6 +455,7 @@ class Summary(TypedDict):
     cause: NotRequired[str]  # why the run missed its requirements, in one sentence
     served_latency: NotRequired[dict[str, dict[str, int]]]  # of the served requests, by stage, if its p99 is infinite
     latency_note: NotRequired[str]  # what some latencies include, besides the service's own time
+    resolution_note: NotRequired[str]  # how precisely the witnesses timed the work
     problems: NotRequired[list[str]]  # parts of the suite that were not running, each with its cure
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     time_without_service: NotRequired[TimeWithoutService]  # absent unless a request followed an injection

@@ -67,13 +67,14 @@ from experimento.judgement.time_without_service import summarize_time_without_se
 from experimento.judgement.timeline import build_timeline, summarize_latencies, summarize_served_latencies
 from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
 from experimento.judgement.value_counts import count_values
+from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
 from experimento.judgement.wording import explain_renewals
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import exact
+from experimento.stats.intervals import Flags, exact
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import DEFAULT, MASKED, TIME_WITHOUT_SERVICE, Requirement
 from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
@@ -122,7 +123,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     _add_notes(summary, facts)
     _add_fault_figures(summary, facts)
     _add_incidents(summary, facts)
-    if cause := explain_failure(run, facts.measures, requirements, summary):
+    if cause := explain_failure(run, assume_earliest_ends(run, facts.measures), requirements, summary):
         summary["cause"] = cause
     drop_unmeasured_figures(summary, run, facts.measures)
     return summary
@@ -221,7 +222,7 @@ def _collect_figures(facts: _Facts, decision: _Decision) -> Summary:
     measures = facts.measures
     served = estimate_rate(measures.served, facts.declared_outage)
     # A request whose result is unknown shows no outage.
-    outages = find_outages(measures.clock, measures.served | flag_unjudged(run, measures))
+    outages = find_outages(measures.clock, measures.served | _flag_undecided(run, measures))
     requests = account_for_requests(run)
     return {
         "version": VERSION,
@@ -243,12 +244,17 @@ def _collect_figures(facts: _Facts, decision: _Decision) -> Summary:
     }
 
 
+def _flag_undecided(run: Run, measures: Measures) -> Flags:
+    """Flag the requests that count as not served, although nothing shows that they failed."""
+    return flag_unjudged(run, measures) | flag_borderline(run, measures)
+
+
 def _summarize_service(facts: _Facts, served: Estimate) -> ServiceShare:
     """Return the share of the requests that were served. An answer of `No disponible` is served too."""
     return {
         "basis": "answered" if facts.run.reconciled else "accepted",
         "deadline": facts.run.deadline,
-        "late": int(flag_late(facts.measures).sum()),
+        "late": int(flag_late(assume_earliest_ends(facts.run, facts.measures)).sum()),
         **_serialise_share(served),
         "by_time": compute_share_by_time(facts.measures.clock, facts.measures.served),
     }
@@ -278,7 +284,7 @@ def _summarize_downtime(facts: _Facts, outages: Outages, served: Estimate, targe
         "longest": round(outages.longest),
         "proven": None,
     }
-    unknown_results = int(flag_unjudged(run, measures).sum())
+    unknown_results = int(_flag_undecided(run, measures).sum())
     if unknown_results:
         downtime["unjudged"] = unknown_results
     # In a closed load each user waits for an answer, and so sends too little during an outage to time it.
@@ -289,8 +295,10 @@ def _summarize_downtime(facts: _Facts, outages: Outages, served: Estimate, targe
 
     proven = judge_time(outages, served.worth, target, measure_run_progress(run, measures))
     if unknown_results:  # they may hide an outage, so the lower bound counts them as failures
-        worst_case = judge_time(find_outages(measures.clock, measures.served), served.worth, None)
+        worst_case = judge_time(find_outages(measures.clock, measures.served), served.worth, target)
         proven["low"] = min(proven["low"], worst_case["low"])
+        if proven["verdict"] == Verdict.MET and worst_case["verdict"] != Verdict.MET:
+            proven.update({"verdict": Verdict.INCONCLUSIVE, "holds": None})
     downtime["proven"] = proven
     return downtime
 
@@ -324,6 +332,8 @@ def _add_notes(summary: Summary, facts: _Facts) -> None:
     run = facts.run
     if renewals := explain_renewals(run.plan):
         summary["latency_note"] = renewals
+    if resolution := describe_resolution(facts.measures):
+        summary["resolution_note"] = resolution
     if served_latencies := summarize_served_latencies(facts.measures, summary["latency"]):
         summary["served_latency"] = served_latencies
     if problems := run.plan.get("problems"):
@@ -414,6 +424,8 @@ def has_unknowns(run: Run) -> bool:
     if _list_missing_evidence(run, account_for_checks(run)):
         return True
     if has_client_limited(run):  # the load generator itself gave a request up, as when it ran out of sockets
+        return True
+    if run.plan.get("buffered_witnesses"):
         return True
     measures = measure_run(run)
     has_untimed_answer = flag_untimed(measures, END_TO_END).any()

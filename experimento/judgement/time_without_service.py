@@ -20,6 +20,7 @@ from experimento.judgement.added_answers import are_answers_comparable
 from experimento.judgement.masking import ActiveFault, list_active_faults
 from experimento.judgement.measures import Measures, count_as_served, flag_unjudged, measure_run
 from experimento.judgement.models import ServiceGap, TimeWithoutService
+from experimento.judgement.witness_times import assume_earliest_ends, is_work_untimed
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
@@ -109,22 +110,36 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
     gaps: list[ServiceGap] = [
         {"start": round(outage.start), "duration": _round_if_finite(outage.duration)} for outage in outages
     ]
-    return {
-        "longest": _round_if_finite(max(outage.duration for outage in outages)),
+    longest = max(outage.duration for outage in outages)
+    figure: TimeWithoutService = {
+        "longest": _round_if_finite(longest),
         "resolution": round(max(outage.resolution for outage in outages)),
         "gaps": gaps,
     }
+    margin = 0.0
+    if run.ends:
+        best_case = max(outage.duration for outage in measure_outages(run, measures, assume_earliest=True))
+        margin = longest - best_case if longest > best_case else 0.0
+        figure["resolution"] += _round_if_finite(margin) or 0
+    if margin == inf or run.plan.get("buffered_witnesses") or (not longest and is_work_untimed(run, measures)):
+        figure["unmeasured"] = ["longest"]
+    return figure
 
 
-def measure_outages(run: Run, measures: Measures, assume_served: int = 0) -> list[Outage]:
+def measure_outages(
+    run: Run, measures: Measures, assume_served: int = 0, *, assume_earliest: bool = False
+) -> list[Outage]:
     """Return an outage for each injection; none if no request with a known result followed the first.
 
-    `assume_served` of the accepted requests that have no answer count as served.
+    `assume_served` of the accepted requests that have no answer count as served. With `assume_earliest`, the work ended
+    as early as the witnesses allow.
     """
     faults = list_active_faults(run)
     if not faults:
         return []
     run, measures = _reopen_maintenance(run, measures, faults)
+    if assume_earliest:
+        measures = assume_earliest_ends(run, measures)
     requests = _read_requests(run, count_as_served(measures, assume_served), faults)
     if not (requests.due >= faults[0].started).any():
         return []

@@ -6,6 +6,8 @@ A pass needs evidence that the system itself was back in time. An outage that th
 from collections.abc import Sequence
 from math import inf
 
+import numpy as np
+
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import Role
@@ -15,6 +17,8 @@ from experimento.judgement.measures import Measures, count_unknown_outcomes
 from experimento.judgement.models import RequirementResult
 from experimento.judgement.requirements import COMPLIES, make_result
 from experimento.judgement.time_without_service import Outage, measure_outages
+from experimento.judgement.witness_times import describe_resolution, explain_coarse_times, is_work_untimed
+from experimento.judgement.wording import UNTIMED_WORK
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -32,16 +36,25 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
 
     unknown = count_unknown_outcomes(run, measures)
-    best_case = measure_outages(run, measures, assume_served=unknown) if unknown else outages
+    best_case = measure_outages(run, measures, unknown, assume_earliest=True) if unknown or run.ends else outages
     is_refuted = not all(_is_within(requirement, outage.shortest) for outage in best_case)
     if is_refuted:
         doubt = _explain_held_process(run)
+    elif is_work_untimed(run, measures):
+        return make_result(requirement, Verdict.INCONCLUSIVE, _(UNTIMED_WORK))
+    elif _is_too_coarse(requirement, run, measures, outages, best_case):
+        reason = f"{explain_coarse_times(run)}; {describe_resolution(measures)}"
+        return make_result(requirement, Verdict.INCONCLUSIVE, reason)
     else:
         doubt = _explain_missing_evidence(run, outages, unknown) or _explain_weak_evidence(requirement, run, outages)
     decided = Verdict.NOT_MET if is_refuted else Verdict.MET
 
     longest = max(outage.duration for outage in outages)
-    reason = "; ".join(filter(None, (_describe_longest(longest, outages), doubt)))
+    description = _describe_longest(longest, outages)
+    if is_refuted and longest == inf and run.ends and (least := max(best.duration for best in best_case)) < inf:
+        longest = least  # service was back, but the witnesses show only how soon it can have been
+        description = _("el servicio tardó al menos {time} en volver", time=format_duration(least))
+    reason = "; ".join(filter(None, (description, doubt, describe_resolution(measures))))
     result = make_result(requirement, Verdict.INCONCLUSIVE if doubt else decided, reason)
     if longest == inf:
         result["unbounded"] = True
@@ -52,6 +65,23 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
 
 def _is_within(requirement: Requirement, time: float) -> bool:
     return COMPLIES[requirement.operator](time, requirement.value)
+
+
+def _is_too_coarse(
+    requirement: Requirement, run: Run, measures: Measures, outages: Sequence[Outage], best_case: Sequence[Outage]
+) -> bool:
+    """Return whether the witnesses' readings keep an outage from being seen, or from being proven short enough."""
+    if measures.end_margin is None:
+        return False
+    # Coarse readings also raise the usual latency, and a hang is told from that.
+    if not _is_within(requirement, float(np.median(measures.end_margin))):
+        return True
+    if run.plan.get("buffered_witnesses") and not all(_is_within(requirement, outage.silence) for outage in outages):
+        return True
+    return any(
+        worst.duration > best.duration and not _is_within(requirement, worst.duration)
+        for worst, best in zip(outages, best_case, strict=False)
+    )
 
 
 def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:

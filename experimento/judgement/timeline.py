@@ -26,7 +26,7 @@ _NEVER = 2**62  # microseconds: longer than any request can take
 
 def summarize_latencies(run: Run, measures: Measures) -> dict[str, Latency]:
     """Return the percentiles of each stage: the GET, each hop, and end to end."""
-    has_hop_times = run.reconciled and bool(run.timed_hops)
+    has_hop_times = run.reconciled and run.has_end_times
     latencies = {}
     for stage, times in measures.stages.items():
         is_known = stage == GET or has_hop_times  # the client times the GET itself

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import Accounting, Share, Summary
+from experimento.judgement.witness_times import is_work_untimed
 from experimento.runs.latency import GET
 from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.requirements import MASKED
@@ -79,7 +80,7 @@ def drop_unmeasured_figures(summary: Summary, run: Run, measures: Measures) -> N
     Without times, no answer can be seen to be late. If no request has a known result, the run has neither 0 % served
     nor 100 % unanswered.
     """
-    if not (run.reconciled and run.timed_hops):
+    if not (run.reconciled and run.has_end_times) or is_work_untimed(run, measures):
         withhold_figures(summary["service"], "late")
     if not measures.is_unjudged:
         return

@@ -78,6 +78,7 @@ CLOSED = N_(
     "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir. Durante un corte se envían "
     "menos peticiones, y el corte parece menor. Una carga abierta sí juzga «el {share} del tiempo»"
 )
+UNTIMED_WORK = N_("no se midió cuándo terminó el trabajo; añada «deadline» a [require] y repita la ejecución")
 BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
 NEW_LOOK = N_(
     "no repita la ejecución sin cambios para ver si cumple. En diez intentos de {n} peticiones, un servicio justo en "
@@ -241,6 +242,17 @@ def describe_late_answers(summary: Summary) -> list[str]:
     return [_("Respuestas fuera del plazo de {time}: {n}", time=duration(service["deadline"] * 1e6), n=count(late))]
 
 
+def lacks_work_times(summary: Summary) -> bool:
+    """Return whether another system's work counts as served whenever it ended."""
+    service = summary["service"]
+    return "experiment" in summary["run"]["plan"] and service["basis"] == "answered" and service.get("late") is None
+
+
+def join_latency_notes(summary: Summary) -> str:
+    """Say what the latencies include and how precise they are; "" if there is nothing to say."""
+    return "; ".join(filter(None, (summary.get("latency_note"), summary.get("resolution_note"))))
+
+
 def describe_cause(summary: Summary) -> list[str]:
     """Return the line that says why the run failed, if it did."""
     return [_("Causa: {cause}.", cause=summary["cause"])] if "cause" in summary else []
@@ -392,7 +404,7 @@ def format_observed(item: RequirementResult) -> str:
     observed = item["observed"]
     kind = MetricKind(item["kind"])
     if observed is None and not item.get("unbounded"):
-        falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None
+        falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None and "withheld" not in item
         return _("∞, porque ese percentil cae en una petición sin respuesta válida") if falls_on_unanswered else "—"
     if observed is None or kind is MetricKind.TIME:
         return format_latency(observed)

@@ -20,10 +20,12 @@ from experimento.judgement.models import (
     TimeWithoutService,
 )
 from experimento.judgement.wording import (
+    UNTIMED_WORK,
     describe_interval,
     describe_served_counts,
     explain_added_answers,
     format_latency,
+    lacks_work_times,
 )
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
@@ -71,10 +73,18 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
 def list_outage_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the row of the time without service; none for a run without a fault."""
     figure = summary.get("time_without_service")
-    return [(_("Tiempo sin servicio"), _describe_time_without_service(figure))] if figure else []
+    if not figure:
+        return []
+    is_untimed = lacks_work_times(summary)
+    if "unmeasured" in figure:
+        why = _(UNTIMED_WORK) if is_untimed else _("los testigos no lo midieron con suficiente precisión")
+        text = f"— ({why})"
+    else:
+        text = _describe_time_without_service(figure, is_untimed=is_untimed)
+    return [(_("Tiempo sin servicio"), text)]
 
 
-def _describe_time_without_service(figure: TimeWithoutService) -> str:
+def _describe_time_without_service(figure: TimeWithoutService, *, is_untimed: bool) -> str:
     durations = [gap["duration"] for gap in figure["gaps"]]
     if figure["longest"] is None:
         time = "∞"
@@ -82,6 +92,8 @@ def _describe_time_without_service(figure: TimeWithoutService) -> str:
     else:
         time = format_duration(figure["longest"])
         notes = [_("resolución: {time}", time=format_duration(figure["resolution"]))]
+    if is_untimed:
+        notes.append(_("sin contar el trabajo que terminó tarde"))
     if len(durations) > 1:
         noticed = count(sum(duration != 0 for duration in durations))
         notes.insert(0, _("el mayor; hubo corte en {n} de {total} inyecciones", n=noticed, total=count(len(durations))))
@@ -303,7 +315,7 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
     """Yield the section, subject and figures of each CSV row group."""
     if figure := summary.get("time_without_service"):
         longest = "inf" if figure["longest"] is None else figure["longest"]
-        yield "time_without_service", "", {"longest": longest, "resolution": figure["resolution"]}
+        yield "time_without_service", "", {**figure, "longest": longest, "gaps": None}
         for number, gap in enumerate(figure["gaps"], 1):
             duration = "inf" if gap["duration"] is None else gap["duration"]
             yield "time_without_service", str(number), {**gap, "duration": duration}

@@ -99,7 +99,9 @@ def build_availability(
 def _describe_service(summary: Summary, target: float | None, budget: str | None, *, is_answers_only: bool) -> Document:
     service = summary["service"]
     numbers = {"good": count(service["good"]), "total": count(service["total"])}
-    if service["basis"] == "answered":
+    if wording.lacks_work_times(summary):
+        basis = _("Por petición: {good} de {total} previstas aceptadas y terminadas, sin medir cuándo", **numbers)
+    elif service["basis"] == "answered":
         time = format_duration(service["deadline"] * 1e6)
         basis = _("Por petición: {good} de {total} previstas aceptadas y respondidas en {time}", time=time, **numbers)
     elif is_answers_only:
@@ -225,6 +227,8 @@ def explain_latencies(summary: Summary) -> Paragraph:
             "Cada salto cuenta el servicio del anterior y la espera en la cola entre los dos; en cada consulta, los "
             "cinco suman el tiempo de extremo a extremo."
         )
+    elif summary["run"]["plan"].get("timed_by_witness"):
+        hops = _("El trabajo cuenta hasta la primera lectura de los testigos que lo muestra.")
     else:
         hops = _("Cada salto cuenta lo que alarga el camino: desde que terminó todo lo anterior hasta que terminó él.")
     return _note([_("Desde el momento previsto de cada petición."), " ", hops])
@@ -235,6 +239,8 @@ def build_trails(summary: Summary) -> Section:
     title = _("Recorridos de muestra")
     stages = wording.get_stage_titles(summary)
     hops = [stage for stage in stages if stage not in (GET, END_TO_END)]
+    if summary["run"]["plan"].get("timed_by_witness"):
+        return Section(title, [_note(_("Los testigos solo muestran el final de cada petición."))])
     if summary["accounting"] and not hops:
         return Section(title, [_note(_to_sentence(_("se sabe que las peticiones terminaron, pero no cuándo")))])
     if not summary["trails"] or not hops:  # there are no hops after a clock step

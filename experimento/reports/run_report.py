@@ -266,7 +266,7 @@ def _build_latencies(summary: Summary) -> OnPage:
         minor = [index for index, rank in enumerate(ranks, 1) if rank not in ("p50", "p99", "max")]
         return Table((_("Latencia"), *ranks, missing_title), rows, "<>", (36, *[11] * len(ranks), 16), minor=minor)
 
-    note = summary.get("latency_note")
+    note = wording.join_latency_notes(summary)
     notes = [Paragraph([wording.format_sentences(note)], Emphasis.NOTE)] if note else []
     return OnPage(
         [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES)), *notes])],
@@ -463,7 +463,9 @@ def _describe_availability(summary: Summary) -> list[str]:
     service = summary["service"]
     reported = summary["reported"]
     share = wording.format_share(wording.round_service_ratio(summary), service, summary)
-    if service["basis"] == "answered":
+    if wording.lacks_work_times(summary):
+        lines = [_("Disponibilidad del servicio: {share} (terminadas, sin medir cuándo)", share=share)]
+    elif service["basis"] == "answered":
         lines = [_("Disponibilidad del servicio: {share} (atendidas a tiempo)", share=share)]
     elif is_answers_only(summary):
         lines = [_("Disponibilidad del servicio: {share} (según las respuestas; sin diarios ni testigos)", share=share)]

@@ -141,6 +141,8 @@ class RunPlan(TypedDict, total=False):
     independent_tasks: list[Text]  # published during the load without a request's id, and not accounted for
     hops: list[Text]
     declared_hops: list[Text]  # hops of the experiment file for which the evidence has no timestamps
+    timed_by_witness: bool  # the witnesses were read during the load, and the trails have `ended`
+    buffered_witnesses: list[Text]  # those that grew in blocks, and so show no earliest end
     receptor_availability: Number | None
     receptor_has_outages: bool  # its simulated model goes down by itself
     replaced_receptors: list[Text]  # the user's functions or components that a simulation replaced during the load
@@ -261,12 +263,20 @@ class FaultTimes(TypedDict):
     ended: dict[Text, Integer]  # the known end times of unanswered requests, by id
 
 
+class StoredEnd(TypedDict):
+    """A `trails.EndBounds`."""
+
+    earliest: Integer
+    latest: Integer
+
+
 class TrailLine(TypedDict):
     """A line of `trails.jsonl`. `trails.Trail` describes the fields."""
 
     id: Text
     status: Integer | None
     trail: list[Integer | None]
+    ended: NotRequired[StoredEnd]
 
 
 class EventLine(TypedDict):

@@ -15,7 +15,7 @@ from experimento.runs.events import Event
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
-from experimento.runs.trails import Trail
+from experimento.runs.trails import EndBounds, Trail
 
 RECONCILIATION = records.RECONCILIATION
 ENDS: tuple[End, ...] = get_args(End)  # final states; an accepted check has exactly one
@@ -38,6 +38,7 @@ class Run:
     incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
     injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
     fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
+    ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
 
     @property
     def deadline(self) -> float:
@@ -53,6 +54,11 @@ class Run:
     def timed_hops(self) -> tuple[str, ...]:
         """The hops whose timestamps are comparable with the requests'; none if the wall clock was stepped."""
         return () if (self.plan.get("generator") or {}).get("stepped") else self.hops
+
+    @property
+    def has_end_times(self) -> bool:
+        """Whether hops or witnesses show when the requests ended."""
+        return bool(self.timed_hops or self.ends)
 
     @property
     def windows(self) -> list[tuple[int, int]]:
@@ -110,7 +116,8 @@ def read_run(path: Path) -> Run:
     observed = events.read_events(folder), detection.read_observations(folder), detection.read_incidents(folder)
     injection = records.read_model(folder / detection.INJECTION, Injection)
     fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times)
+    ends = trails.read_end_bounds(folder) if run_trails and plan.get("timed_by_witness") else {}
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times, ends)
 
 
 def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

@@ -2,11 +2,12 @@
 
 import json
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import closing, contextmanager
 from functools import partial
+from itertools import starmap
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from comun import files, formats
 from comun.errors import SuiteError
@@ -17,6 +18,8 @@ from comun.messages import Status
 from experimento.runs import records
 from experimento.runs.models import TrailLine
 from experimento.runs.validation import WrongShape, validate
+
+T = TypeVar("T")
 
 TRAILS = "trails.jsonl"
 _NO_TRAIL = N_("{path}, línea {number}: no es un recorrido ({why})")
@@ -37,6 +40,13 @@ class Trail(NamedTuple):
         """The timestamps if every hop has one, else None."""
         known = tuple(time for time in self.times if time is not None)
         return known if len(known) == len(self.times) else None
+
+
+class EndBounds(NamedTuple):
+    """The times between which a request's work ended, according to the witnesses. They are microseconds."""
+
+    earliest: int
+    latest: int
 
 
 @contextmanager
@@ -135,23 +145,40 @@ def align_clock(trails: Mapping[str, Trail], requests: Iterable[records.Record])
     return aligned
 
 
-def write_trails(run: Path, trails: Mapping[str, Trail]) -> None:
-    """Write the trails to the run folder."""
-    lines = (
-        json.dumps({"id": check_id, "status": status, "trail": times}) for check_id, (status, times) in trails.items()
-    )
-    files.replace(run / TRAILS, "".join(f"{line}\n" for line in lines))
+def write_trails(run: Path, trails: Mapping[str, Trail], ends: Mapping[str, EndBounds] | None = None) -> None:
+    """Write the trails to the run folder, with the `ends` that witnesses have timed."""
+
+    def format_line(check_id: str, trail: Trail) -> str:
+        bounds = {"ended": ends[check_id]._asdict()} if ends and check_id in ends else {}
+        return json.dumps({"id": check_id, "status": trail.status, "trail": trail.times, **bounds}) + "\n"
+
+    files.replace(run / TRAILS, "".join(starmap(format_line, trails.items())))
 
 
 def read_trails(run: Path, hops: int) -> dict[str, Trail]:
     """Read a run's trails, each with `hops` timestamps. An unreconciled run has none. Raises UnreadableRun."""
+    return _read_by_id(run, partial(_parse_line, hops))
+
+
+def read_end_bounds(run: Path) -> dict[str, EndBounds]:
+    """Read the ends that witnesses have timed. Raises UnreadableRun."""
+    return {check_id: bounds for check_id, bounds in _read_by_id(run, _parse_end).items() if bounds}
+
+
+def _read_by_id(run: Path, parse: Callable[[str], tuple[str, T]]) -> dict[str, T]:
     path = run / TRAILS
     try:
         with records.refuse_if_too_large(path):
             lines = records.read_text(path).splitlines()
-            return dict(records.read_lines(path, lines, partial(_parse_line, hops), _NO_TRAIL))
+            return dict(records.read_lines(path, lines, parse, _NO_TRAIL))
     except FileNotFoundError:
         return {}
+
+
+def _parse_end(line: str) -> tuple[str, EndBounds | None]:
+    fields = validate(json.loads(line), TrailLine)
+    bounds = fields.get("ended")
+    return fields["id"], EndBounds(bounds["earliest"], bounds["latest"]) if bounds else None
 
 
 def _parse_line(hops: int, line: str) -> tuple[str, Trail]:

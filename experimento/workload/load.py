@@ -184,6 +184,8 @@ class LoadGenerator:
         self._pending: dict[int, int] = {}  # start times of scheduled and in-flight requests; written by the loop
         self._ended_before = 0
         self.first = 0  # scheduled start of the first request (microseconds); set before it completes
+        self.now = self._clock.now  # the clock of the records
+        self.on_record: Callable[[Record], None] | None = None  # called at once from the loop, so it must not block
         self._unsent = 0
         self._error: BaseException | None = None
         wanted_connections = model.threads if isinstance(model, ClosedModel) else _OPEN_CONNECTIONS
@@ -348,6 +350,8 @@ class LoadGenerator:
         self.first = self.first or intended
         if record := await self._client.attempt(intended, self._clock.now, self._stop.is_set):
             self._done.append(record if user is None else record._replace(user=user))
+            if self.on_record:
+                self.on_record(record)
         else:
             self._unsent += 1
 

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import closing, nullcontext
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from pathlib import Path
@@ -37,7 +38,7 @@ from experimento.stats.outage import DeclaredOutage, count_affected_requests
 from experimento.stats.requirements import MetricKind, Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
-from experimento.system.evidence.interface import EvidenceSource, make_evidence
+from experimento.system.evidence.interface import EvidenceSource, make_evidence, make_witness_watch
 from experimento.system.evidence.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.system.own_files import digest_files, leave_out_written
 from experimento.system.reading import System
@@ -97,12 +98,16 @@ class PreparedRun:
 
     def carry_out(self, folder: Path, show: BatchCallback | None = None) -> FinishedRun:
         """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
-        with pin_segments(self._order.system.journals, for_run=True):
-            return self._execute(folder, show)
+        system = self._order.system
+        watch = make_witness_watch(system, self._order.requirements, self._generator.now)
+        with pin_segments(system.journals, for_run=True), closing(watch) if watch else nullcontext():
+            if watch:
+                self._generator.on_record = watch.add_record
+                watch.start()
+            return self._execute(folder, show, make_evidence(system, self._settings, watch))
 
-    def _execute(self, folder: Path, show: BatchCallback | None) -> FinishedRun:
+    def _execute(self, folder: Path, show: BatchCallback | None, evidence: EvidenceSource) -> FinishedRun:
         order = self._order
-        evidence = make_evidence(order.system, self._settings)
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
         provisional = {**_build_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}

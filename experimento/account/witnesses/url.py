@@ -33,11 +33,13 @@ def make_url_witness(
     is_there: Callable[[bytes], bool],
     headers: Mapping[str, str] | None = None,
     get_all: "Callable[[Sequence[str]], list[Response]] | None" = None,
+    *,
+    respells: bool = True,
 ) -> WitnessReader:
     """Return a witness that fetches `url` for each id. A 200 response whose body passes `is_there` confirms it.
 
     An ambiguous response, such as 401, 503 or a login page, leaves that request unknown. `get_all` replaces the plain
-    GET requests with `headers`.
+    GET requests with `headers`. With `respells`, an unconfirmed UUID is also fetched in its other spellings.
     """
     confirmed = set[str]()  # effects are permanent, so confirmed ids are not fetched again
     used_forms = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
@@ -86,7 +88,8 @@ def make_url_witness(
     def read_effects(ids: Collection[str]) -> Mapping[str, int]:
         unsendable_ids = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
         responses = fetch([request for request in ids if request not in confirmed and request not in unsendable_ids])
-        retry_other_spellings(responses)
+        if respells:
+            retry_other_spellings(responses)
         confirmed_now = {request for request, response in responses.items() if confirms(response)}
         unanswered = {request: _explain_ambiguity(responses[request]) for request in responses.keys() - confirmed_now}
         # A login page or a single-page application answers 200 to every id, even to one that no request has.

@@ -16,7 +16,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.files import describe_error
 from comun.i18n.figures import count
 from comun.i18n.language import _, get_text, joined
-from comun.inputs.id_spelling import canonical, id_text
+from comun.inputs.id_spelling import canonical
 from comun.messages import Status
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.directory import resolve_requests
@@ -25,7 +25,6 @@ from experimento.account.evidence import Source, TaskState
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import Account, Outcome, store_counts
 from experimento.account.structure import collect_end_times
-from experimento.account.witnesses.databases import query_rows
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.causes.endings import describe_ending, format_outcome, group_by_reason, list_notes
 from experimento.causes.findings import diagnose, diagnose_retries, to_document
@@ -45,6 +44,7 @@ from experimento.system.containers import list_containers
 from experimento.system.evidence import sources
 from experimento.system.evidence.deploys import blame_deploy
 from experimento.system.evidence.refusals import JOURNALS, RefusalAudit, audit_refusals, is_refusal
+from experimento.system.evidence.witness_watch import WitnessWatch, has_journals
 from experimento.system.file.schema import Witness, derive_hop_names
 from experimento.system.reading import System
 
@@ -66,6 +66,7 @@ class ApplicationEvidence:
     counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
     aliases: Mapping[str, str] = field(default_factory=dict)  # the id of an independent task → its request
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like those that are asked about
+    watch: WitnessWatch | None = None  # it has read the witnesses during the load
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
@@ -102,12 +103,17 @@ class ApplicationEvidence:
     def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
         deadline = time.monotonic() + longest
         with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
-            names = self.known_as(ids, longest, lambda: interrupt.asked)
 
-            def show_progress(account: Account) -> None:
-                pending = len(account.of(Outcome.UNDER_WAY))
+            def show_pending(pending: int) -> None:
                 bar.update(len(ids) - pending, _("{n} en curso", n=count(pending)))
 
+            def show_progress(account: Account) -> None:
+                show_pending(len(account.of(Outcome.UNDER_WAY)))
+
+            if self.watch:
+                wait = 0.0 if has_journals(self.system) else longest
+                self.watch.wait_for_work(wait, show_pending, lambda: interrupt.asked)
+            names = self.known_as(ids, max(0.0, deadline - time.monotonic()), lambda: interrupt.asked)
             wait = max(0.0, deadline - time.monotonic())
             account = self.account(names.values(), wait, waiting=show_progress, is_stopped=lambda: interrupt.asked)
             show_progress(account)
@@ -117,12 +123,14 @@ class ApplicationEvidence:
             [hop.name for hop in build_task_graph(account).hops]
         )
         times = collect_end_times(account, list(tasks))
-        hops = list(tasks.values()) if times or self.system.tables.app else []
+        watch = None if times else self.watch  # journals that appeared during the load are more precise
+        hops = list(tasks.values()) if times or (self.system.tables.app and not watch) else []
         request_trails = {
             request_id: _build_trail(account, account.request(name), times, len(hops))
             for request_id, name in names.items()
         }
-        trails.write_trails(folder, request_trails)
+        done = [request_id for request_id, trail in request_trails.items() if trail.status is Status.AVAILABLE]
+        trails.write_trails(folder, request_trails, watch.bound_ends(done) if watch else None)
         requests = []
         with suppress(UnreadableRun):
             requests = records.read_records(folder)
@@ -131,6 +139,8 @@ class ApplicationEvidence:
         document = self._reconcile_account(account, names, ids, list(tasks), requests)
         records.write_document(folder / run_folder.RECONCILIATION, document)
         fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
+        if watch:
+            fields |= watch.describe_timing()
         if independent := self._list_independent_tasks(account):
             fields["independent_tasks"] = sorted({task.name for task in independent})
         if self.system.tables.app:
@@ -194,15 +204,7 @@ class ApplicationEvidence:
         query = self.system.tables.request.known_as
         deadline = time.monotonic() + wait
         while query and (missing := set(ids) - names.keys()):
-            pairs = query_rows(sources.resolve_database_url(query.database, self.system.folder), query.sql, missing)
-            if any(len(pair) != 2 for pair in pairs):
-                raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
-            journal_ids = {
-                canonical(id_text(response_id)): id_text(journal_id)
-                for response_id, journal_id in pairs
-                if journal_id not in (None, "")
-            }
-            names |= {request: journal_ids[key] for request in missing if (key := canonical(request)) in journal_ids}
+            names |= sources.query_known_ids(self.system, missing)
             if missing <= names.keys() or time.monotonic() >= deadline or is_stopped():
                 break
             time.sleep(_POLL_INTERVAL)
@@ -238,6 +240,8 @@ class ApplicationEvidence:
     def _make_effects_reader(self, witness: Witness) -> WitnessReader:
         session = self.system.session if witness.kind == "url" else None
         reader = sources.make_effects_reader(witness, self.system.folder, session)
+        if self.watch:
+            reader = self.watch.add_memory(witness, reader)
         return accept_aliases(reader, witness.times, self.aliases) if self.aliases else reader
 
     def _build_witnesses(self) -> tuple[CombinedWitness | None, ResultBackends | None]:

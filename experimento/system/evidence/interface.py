@@ -1,15 +1,20 @@
 """The interface to server-side evidence about a load's requests, and the choice of its implementation."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from rich.console import Console
 
 from comun.config.settings import Settings
 from experimento.runs.events import Event
+from experimento.runs.latency import END_TO_END
+from experimento.stats.requirements import Requirement
 from experimento.system.evidence.suite_evidence import SuiteEvidence
 from experimento.system.reading import System
+
+if TYPE_CHECKING:
+    from experimento.system.evidence.witness_watch import WitnessWatch
 
 
 class EvidenceSource(Protocol):
@@ -28,10 +33,26 @@ class EvidenceSource(Protocol):
         """Return the source of events and the events between `start` and `end` (microseconds)."""
 
 
-def make_evidence(system: System, settings: Settings) -> EvidenceSource:
+def make_witness_watch(
+    system: System, requirements: Sequence[Requirement], now: Callable[[], int]
+) -> "WitnessWatch | None":
+    """Return a watch for a load whose work has a time limit that only witnesses can check; otherwise None."""
+    require = system.tables.require
+    limits = [wanted.value for wanted in requirements if wanted.subject == END_TO_END]
+    if "deadline" in require.model_fields_set:
+        limits.append(require.deadline * 1e6)
+    limits = limits or [wanted.value for wanted in requirements if wanted.of_outage]
+    if not (limits and system.tables.witness) or system.is_suite:
+        return None
+    from experimento.system.evidence.witness_watch import WitnessWatch, has_journals  # noqa: PLC0415 slow to import
+
+    return None if has_journals(system) else WitnessWatch(system, round(max(limits)), now)
+
+
+def make_evidence(system: System, settings: Settings, watch: "WitnessWatch | None" = None) -> EvidenceSource:
     """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
         return SuiteEvidence(system.tables.put.url, settings, system.tables.put)
     from experimento.system.evidence.application import ApplicationEvidence  # noqa: PLC0415 kombu is slow to import
 
-    return ApplicationEvidence(system, settings)
+    return ApplicationEvidence(system, settings, watch=watch)

@@ -1,7 +1,7 @@
 """Build the witnesses that an experiment file describes."""
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,13 +11,15 @@ from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError
 from comun.http.conditions import json_matches
 from comun.i18n.language import _
+from comun.inputs.id_spelling import canonical, id_text
 from experimento.account.effects import WitnessReader
 from experimento.account.witnesses import result_backend
-from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness, query_rows
 from experimento.account.witnesses.text import make_command_witness, make_file_witness
 from experimento.account.witnesses.url import CONCURRENCY, TIMEOUT, make_url_witness
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import Witness
+from experimento.system.reading import System
 
 if TYPE_CHECKING:
     from experimento.system.request.session import Session
@@ -58,12 +60,16 @@ def _make_redis_reader(witness: Witness, folder: Path, _session: "Session | None
     return make_redis_witness(address, witness.key)
 
 
-def _make_url_reader(witness: Witness, _folder: Path, session: "Session | None") -> WitnessReader:
+def make_url_reader(
+    witness: Witness, _folder: Path, session: "Session | None", *, respells: bool = True
+) -> WitnessReader:
     from experimento.system.request.session import Session  # noqa: PLC0415 only this witness needs aiohttp
 
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
     get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
-    return make_url_witness(witness.url, lambda body: json_matches(witness.where, body), get_all=get_all)
+    return make_url_witness(
+        witness.url, lambda body: json_matches(witness.where, body), get_all=get_all, respells=respells
+    )
 
 
 def _refuse_ledger(*_arguments: object) -> WitnessReader:
@@ -78,9 +84,25 @@ EFFECT_READERS: Mapping[str, Callable[[Witness, Path, "Session | None"], Witness
         resolve_database_url(witness.database, folder), witness.sql
     ),
     "redis": _make_redis_reader,
-    "url": _make_url_reader,
+    "url": make_url_reader,
     "ledger": _refuse_ledger,
 }
+
+
+def query_known_ids(system: System, ids: Collection[str]) -> dict[str, str]:
+    """Return the id that journals and witnesses use for each response id that `[request.known_as]` has by now."""
+    query = system.tables.request.known_as
+    if not (query and ids):
+        return {}
+    pairs = query_rows(resolve_database_url(query.database, system.folder), query.sql, ids)
+    if any(len(pair) != 2 for pair in pairs):
+        raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
+    journal_ids = {
+        canonical(id_text(response_id)): id_text(journal_id)
+        for response_id, journal_id in pairs
+        if journal_id not in (None, "")
+    }
+    return {request: journal_ids[key] for request in ids if (key := canonical(request)) in journal_ids}
 
 
 def resolve_database_url(address: str, folder: Path) -> str:

@@ -318,11 +318,11 @@ def test_only_a_sample_gets_the_warning_against_reruns(kind, text, is_warned, tm
         assert ("o repita la ejecución" in formats.render(summary, form)) is is_warned
 
 
-def test_a_latency_without_sources_asks_for_journals_alone(tmp_path, broker_url):
+def test_an_end_to_end_time_without_sources_asks_for_journals_or_witnesses(tmp_path, broker_url):
     application = Application(tmp_path, broker_url, [])
     application.request()
     (item,) = application.judge("end_to_end_p99<1s")["requirements"]
-    assert ("diarios" in item["reason"], "testigos" in item["reason"]) == (True, False)
+    assert ("diarios" in item["reason"], "testigos" in item["reason"]) == (True, True)
 
 
 def next_step(application, summary):
