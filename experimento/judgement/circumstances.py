@@ -45,6 +45,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("connection_mode", "is_connection_mode_chosen"),
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
+_LIMIT_CODES = (None, 403, 429, 503)  # how a limit of connections answers, if at all
 _SLOW_HANDSHAKE = 20_000  # microseconds
 _FEW_CONNECTIONS = 10  # a random balancer leaves one of three replicas without any of so many in 2 % of the loads
 
@@ -142,6 +143,10 @@ def list_client_caveats(plan: RunPlan) -> list[str]:
                 n=count(connections),
             )
         )
+    keeps_by_choice = plan.get("is_connection_mode_chosen") and plan.get("connection_mode") == ConnectionMode.KEEP
+    if "experiment" in plan and plan.get("model") == "open" and keeps_by_choice and connections < _FEW_CONNECTIONS:
+        sentence = N_("la carga conservó sus conexiones ({n}); tras un balanceador TCP, puede faltar alguna réplica")
+        caveats.append(_(sentence, n=count(connections)))
     if (handshake := plan.get("handshake", 0)) >= _SLOW_HANDSHAKE:
         sentence = N_("las latencias no incluyen abrir la conexión, que suele tardar {time}")
         caveats.append(_(sentence, time=format_duration(handshake)))
@@ -203,15 +208,16 @@ def _list_before_fault(run: Run) -> list[Record]:
 
 
 def _have_new_connections_failed(records: Sequence[Record]) -> bool:
-    """Return whether a request that replaced a connection got no response, or was the first to get some error.
+    """Return whether a request that replaced a connection got no response, or was the first to get some refusal.
 
     A limit of new connections answers its first 429 on one. An error that was seen before on an old one is no sign.
+    Nor is a broken replica's 500, which keeping the connections would only hide.
     """
     earlier_codes = set[int]()
     for record in records:
         if record.outcome is RequestOutcome.ACCEPTED or record.client_limit:
             continue
-        if record.new_connection and record.code not in earlier_codes:
+        if record.new_connection and record.code in _LIMIT_CODES and record.code not in earlier_codes:
             return True
         if record.code is not None:
             earlier_codes.add(record.code)

@@ -1,7 +1,7 @@
 """Recognise the suite's own exports, which are no part of the system in whose folder they are saved.
 
 A file of `--out` is remembered by its content, so it may be moved. A file that takes a command's output, through `>`
-or `tee`, is remembered by its path. Pages and data formats are also recognised by how they begin, as in a copy of
+or `tee`, is remembered by its path. Reports are also recognised by how they begin, as in a copy of
 `report.html`.
 """
 
@@ -27,6 +27,8 @@ _FLUSH_TIME = 2.0  # seconds in which `tee` writes a command's last lines
 _STREAMS = (1, 2)
 _BEGINNING = re.compile(
     rb"""\s*<!doctype html>\s.{0,300}content="default-src 'none'; style-src 'sha256-[^>]*form-action 'none'">"""
+    rb"|## [^\n]{1,300} \xc2\xb7 [^\n]{1,300}\s+- \xe2.. `"  # Markdown: a verdict, `·`, a name, and a requirement
+    rb"|(?:Peticiones|Requests): \d[^\n=]{0,20} = (?:aceptadas|accepted) "
     rb"|section,subject,figure,value\r?\n"
     rb'|<\?xml [^>]*>\s*<testsuite [^>]*>\s*<testcase classname="(?:experimento\.\w+|diagnose)"'
     rb'|\{\s*"version": \d+,\s*"name": "[^"]*",\s*"verdict": "\w+",\s*"exit": '

@@ -20,7 +20,9 @@ _NAMES = (
     *(".env*", "*env", "*.env.*", "env.txt", "*.envrc", ".dev.vars", "*.tfvars", "*.cnf", "[._]netrc", ".npmrc"),
     *(".pypirc", "*.pem", "*.key", "*.p12", "*.pfx", "*.jks", "*.keystore", "id_rsa", "id_ed25519", "id_ecdsa"),
 )
-_SETTINGS_SUFFIXES = ("", ".txt", ".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf", ".properties", ".xml")
+_STRUCTURED_SUFFIXES = (".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".conf", ".properties", ".xml")
+_SETTINGS_SUFFIXES = ("", ".txt", *_STRUCTURED_SUFFIXES)
+_LITERAL_SETTING = re.compile(r"""(?<![\w.-])([\w.-]{1,80})["']?[ \t]*[:=>][ \t]*["']?[^\s"'$<{\[=]""")
 _SECRETS_NOUN = re.compile(rf"\.?(?:{SECRET_WORD})(?:d|os?|[ñn]as?|e?s)?")  # `secrets` or `claves`, not `secretaria`
 _LARGEST_SETTINGS = 65_536  # bytes of a file whose lines are examined
 _ASSIGNMENT = re.compile(r"""(?:export |(?i:set) "?|\$env:)?(?P<name>[\w.-]{1,80}) *=(?!=)""")  # not `pyjwt==2`
@@ -37,7 +39,16 @@ def holds_credentials(name: str, content: bytes, *, is_program: bool) -> bool:
     is_in_secrets_folder = any(_SECRETS_NOUN.fullmatch(folder.lower()) for folder in path.parent.parts)
     has_known_name = any(fnmatch(path.name.lower(), pattern) for pattern in _NAMES)
     is_named_as_secret = path.suffix.lower() in _SETTINGS_SUFFIXES and is_secret_field(path.stem)
-    return has_known_name or is_in_secrets_folder or is_named_as_secret
+    has_secret_setting = path.suffix.lower() in _STRUCTURED_SUFFIXES and _sets_credential(content)
+    return has_known_name or is_in_secrets_folder or is_named_as_secret or has_secret_setting
+
+
+def _sets_credential(content: bytes) -> bool:
+    """Return whether a file such as `compose.yml` spells out a credential. `password: ${DB_PASSWORD}` does not."""
+    if len(content) > _LARGEST_SETTINGS:
+        return False
+    text = content.replace(b"\0", b"").decode("ascii", errors="ignore")
+    return any(map(is_secret_field, _LITERAL_SETTING.findall(text))) or any(find_credentials(text))
 
 
 def _assigns_credential(content: bytes) -> bool:

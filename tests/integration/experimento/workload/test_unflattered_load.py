@@ -112,6 +112,17 @@ def test_the_option_is_named_if_an_error_begins_on_a_new_connection(failing, is_
     assert ("--connections keep" in render(summary, "text")) == is_named
 
 
+def test_keep_is_not_offered_as_a_cure_for_a_broken_replica_and_says_what_it_may_miss():
+    run = make_run(100, fails=lambda number: number % 3 == 2, experiment="a", model="open", connections=100)
+    records = [record._replace(new_connection=True, code=record.code if record.id else 500) for record in run.records]
+    required = [parse_requirement("service>=95%")]
+    assert "no admite tantas conexiones" not in render(summarize(replace(run, records=records), required), "text")
+
+    chosen = {"connection_mode": "keep", "is_connection_mode_chosen": True}
+    kept = make_run(100, experiment="a", model="open", connections=1, **chosen)
+    assert "puede faltar alguna réplica" in render(summarize(kept, required), "text")
+
+
 def test_the_option_is_not_named_for_the_failures_of_an_injected_fault():
     run = make_run(100, fails=range(50, 70).__contains__, experiment="a", model="open", connections=20)
     records = [record._replace(new_connection=number % 5 == 0) for number, record in enumerate(run.records)]

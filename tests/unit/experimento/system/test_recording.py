@@ -11,11 +11,15 @@ import pytest
 
 from comun import secrets
 from comun.config.settings import ROOT, Settings
+from comun.i18n.language import use_language
 from experimento.comparison.differences import compare_experiments
-from experimento.reports.formats import write_report
+from experimento.judgement.summary import summarize
+from experimento.reports.formats import render, write_report
 from experimento.runs.run_folder import Run
+from experimento.stats.requirements import parse_requirement
 from experimento.system.own_files import digest_files, leave_out_written
 from experimento.system.reading import parse_system
+from tests.support.made_run import make_run
 
 PUT = 'name = "shop"\n[put]\nurl = "http://127.0.0.1:5300/pay"\n'
 FAULT = PUT + '[[fault]]\nname = "crash"\nundo = "true"\n'
@@ -214,6 +218,31 @@ def test_a_guess_at_a_file_of_secrets_cannot_be_confirmed_but_an_edit_is_noticed
     assert digest(tmp_path) == before
     (tmp_path / name).write_text(text.format("violeta74"))
     assert compare(before, digest(tmp_path)).files == [name]
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "is_keyed"),
+    [
+        ("db.yml", "db:\n  password: marmota1\n", True),
+        ("config.json", '{"password": "marmota1"}', True),
+        ("compose.yml", "services:\n  db:\n    environment:\n      - POSTGRES_PASSWORD=marmota1\n", True),
+        ("app.xml", "<db><password>marmota1</password></db>", True),
+        ("app.toml", '[db]\nport = 1\nurl = """\npostgres://ana:marmota1@db/shop"""\n', True),
+        ("compose.yml", "services:\n  db:\n    image: postgres:17\n", False),
+    ],
+)
+def test_a_structured_file_that_spells_out_a_credential_has_no_plain_digest(tmp_path, name, text, is_keyed):
+    (tmp_path / name).write_text(text)
+    assert (hash_plainly(tmp_path / name) not in json.dumps(digest(tmp_path))) == is_keyed
+
+
+@pytest.mark.parametrize("language", ["es", "en"])
+@pytest.mark.parametrize("form", ["markdown", "text"])
+def test_the_beginning_of_a_report_in_words_is_no_part_of_the_system(tmp_path, form, language):
+    with use_language(language):
+        report = render(summarize(make_run(50, experiment="shop"), [parse_requirement("service>=99%")]), form)
+    (tmp_path / "before.md").write_text("".join(report.splitlines(keepends=True)[:5]))
+    assert digest(tmp_path)["digests"] == {}
 
 
 @pytest.mark.parametrize(
