@@ -20,7 +20,7 @@ _TARGET_TABLE = re.compile(
     r"""^[ \t]*(\[\[?[ \t]*["']?targets?["']?[ \t]*[\].]|target[ \t]*=[ \t]*\[)""", re.MULTILINE | re.IGNORECASE
 )
 _TARGETS_FILE_KEYS = ("target", "destino", "maintenance", "heartbeat", "cron")
-_EXPERIMENT_TABLES = {"put", "app"}
+_EXPERIMENT_TABLES = {"put", "app", "fault"}
 _TARGET_TABLES = {"target", "targets"}
 
 

@@ -80,7 +80,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
     paint = make_painter()
     all_passed = True
     has_warning = False
-    system = read_system(file, suite.make_variable_lookup(settings))
+    system = read_system(file, suite.make_variable_lookup(settings), needs_load=False)
     warn_of_fixed_addresses(system, make_reporter())
     for passed, message in _run_checks(system, settings, wait):
         all_passed &= passed is not False
@@ -99,7 +99,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
-    elif system.journals:
+    elif system.journals and system.has_load:
         echo(
             _(
                 "El archivo funciona. Para ver sus riesgos: python -m experimento diagnose --experiment {file}",
@@ -115,7 +115,10 @@ def check_experiment(file: Path, wait: float) -> Exit:
         echo(_("El archivo funciona."))
     if all_passed and faults:
         arguments = shell_join(*faults, "--experiment", str(file))
-        echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
+        if any(table.line for table in system.tables.fault):
+            echo(_("Para medir la detección:\npython -m experimento faults run {arguments}", arguments=arguments))
+        else:
+            echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
     return Exit.MET if all_passed else Exit.NOT_MET
 
 
@@ -129,6 +132,11 @@ def _list_declared_faults(system: System) -> list[str]:
 
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
     yield True, _("{path}: válido", path=system.file)
+    yield from _check_request(system, settings, wait) if system.has_load else _check_fault_tables(system, settings)
+
+
+def _check_request(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
+    """Follow one request and, if it is accepted, check the faults too."""
     if system.tables.put.in_worker:
         yield _check_registered(system)
         yield from _check_fault_tables(system, settings)
@@ -196,9 +204,21 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
             yield False, f"[[process]] {exc}"
     yield from _check_confirmations(system)
     if system.tables.monitor is not None:
-        from experimento.faults import detection, target  # noqa: PLC0415 only a file with [monitor] needs them
+        yield from _check_monitor(system, settings)
 
-        passed, message = detection.check_monitor(target.FaultScope(settings, system.file, system))
+
+def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
+    from experimento.faults import detection, own_faults, target  # noqa: PLC0415 only a file with [monitor] needs them
+
+    scope = target.FaultScope(settings, system.file, system)
+    own_names = [table.name for table in system.tables.fault if table.line]
+    for name in own_names:
+        try:
+            yield from own_faults.check_logs(scope, scope.fault(name))
+        except SuiteError as exc:
+            yield False, f"[[fault]] {name}: {exc}"
+    if not own_names or len(own_names) < len(system.tables.fault):
+        passed, message = detection.check_monitor(scope)
         yield passed, f"[monitor] {message}"
 
 

@@ -189,6 +189,9 @@ def _print_with_page(
     """Write the page and print the tables. In a pipe, even with `2>&1`, the conclusion stays the last line."""
     is_terminal = sys.stdout.isatty()
     notice = _save_page(comparisons, render_html, records.find_folder(last_path) / _PAGE)
+    if all(run.plan.get("no_load") for comparison in comparisons for run in comparison.runs):
+        click.echo(notice)  # the tables are about requests
+        return
     if not is_terminal:
         click.echo(notice, err=True)
     folds = is_terminal and not shows_all

@@ -369,7 +369,9 @@ def _run_locked_faults(
         for warning in list_restart_warnings(system, ended):
             echo(warning)
     folder = records.make_folder(out.resolve(), _("fallos"), datetime.now().astimezone(), is_run=False)
-    if load.repeat:
+    if all(fault.is_own for fault in faults):
+        echo(_("Cada fallo se observa durante {time}.", time=spoken(load.seconds)))
+    elif load.repeat:
         echo(_("Repeticiones de cada fallo, en momentos al azar: {n}.", n=count(load.repeat.times)))
         message = _(
             "Duración: al menos {time}, más lo que tarden la detección y la recuperación; el tiempo restante se "

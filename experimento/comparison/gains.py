@@ -17,6 +17,7 @@ from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_wor
 from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import Change
 from experimento.exits import Exit
+from experimento.judgement.detection import is_untimed
 from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
 from experimento.judgement.models import Detection
@@ -28,6 +29,7 @@ from experimento.stats.requirements import FAILED, TIME_WITHOUT_SERVICE, MetricK
 from experimento.stats.verdict import estimate_rate
 
 _ALPHA = 0.005  # the chance of a gain by luck, for each figure
+_DOUBTFUL_CHANCE = 0.25  # with stray alarms this likely to hide a miss, fewer misses are no gain
 _CLEAR_FACTOR = 2  # one outage against one: a restart's time varies by itself, but hardly this much
 _CLEAR_MARGIN = 300_000  # microseconds, likewise
 
@@ -76,7 +78,7 @@ class _Times(NamedTuple):
 
 def list_gains(test: JudgedSides) -> list[Gain]:
     """Return the figures to state, the main one first: that of a requirement whose verdict changed."""
-    if not all(judged.is_measured for judged in test.runs):
+    if test.has_load and not all(judged.is_measured for judged in test.runs):
         return []
     requirement_by_benefit: dict[Benefit, Requirement | None] = {}
     for requirement in sorted(test.requirements, key=lambda wanted: not test.has_other_verdict(wanted)):
@@ -84,7 +86,7 @@ def list_gains(test: JudgedSides) -> list[Gain]:
         is_incidental = benefit in (Benefit.LATENCY, Benefit.COUNT) and not test.has_other_verdict(requirement)
         if benefit and not (is_incidental and len(test.requirements) > 1):
             requirement_by_benefit.setdefault(benefit, requirement)
-    if not requirement_by_benefit:
+    if not requirement_by_benefit and test.has_load:
         requirement_by_benefit[Benefit.MASKING if test.has_faults else Benefit.SHARE] = None
     if Benefit.MASKING in requirement_by_benefit and _has_outages(test):  # `service>=99%` may be about a watchdog
         requirement_by_benefit.setdefault(Benefit.RECOVERY, None)
@@ -121,6 +123,8 @@ def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | No
     """Return None if some run lacks the requirement's figure."""
     if requirement.of_monitor:
         return Benefit.DETECTION if all(_list_detection_times(side) for side in test.sides) else None
+    if not test.has_load:
+        return None
     if requirement.subject == TIME_WITHOUT_SERVICE:
         return Benefit.RECOVERY if all("time_without_service" in run.summary for run in test.runs) else None
     if requirement.kind is MetricKind.SHARE or requirement.subject == FAILED:
@@ -276,6 +280,15 @@ def _compare_detections(test: JudgedSides, _requirement: Requirement | None) -> 
     A monitor seems faster if it is read more often, and misses less if it is given longer.
     """
     before, after = (list_detections(side) for side in test.sides)
+    detections = [*before, *after]
+    if any("own" in detection for detection in detections):
+        if any(_is_pairing_doubtful(detection) for detection in detections):
+            return Change.UNKNOWN
+        # Among hundreds of equally quick alarms, a rank test hardly notices the misses.
+        if (change := _compare_misses(before, after)).is_real:
+            return change
+        if any(map(is_untimed, detections)):
+            return compare_false_alarms(test)
     timeout = min(detection["timeout"] for detection in (*before, *after))
     polls = [detection["poll"] for detection in (*before, *after)]
     times = [[time if time <= timeout else inf for time in _list_detection_times(side)] for side in test.sides]
@@ -285,6 +298,28 @@ def _compare_detections(test: JudgedSides, _requirement: Requirement | None) -> 
     if change.is_real:
         return change
     return compare_false_alarms(test)
+
+
+def _is_pairing_doubtful(detection: Detection) -> bool:
+    return "own" in detection and detection["own"]["chance"] >= _DOUBTFUL_CHANCE
+
+
+def _compare_misses(before: Sequence[Detection], after: Sequence[Detection]) -> Change:
+    """A fault that was not observed may have been missed, and so may one that was only given more time."""
+    shortest = min(detection["timeout"] for detection in (*before, *after))
+
+    def count_misses(side: Sequence[Detection]) -> tuple[int, int, int]:
+        faults = [repetition for detection in side for repetition in detection["repetitions"]]
+        certain = sum(fault["outcome"] == "missed" for fault in faults)
+        possible = sum(fault["outcome"] != "seen" or (fault["detection"] or 0) > shortest for fault in faults)
+        return certain, possible, len(faults)
+
+    least_before, most_before, faults_before = count_misses(before)
+    least_after, most_after, faults_after = count_misses(after)
+    if _compare_rates(least_before, faults_before, most_after, faults_after) is Change.BETTER:
+        return Change.BETTER
+    is_worse = _compare_rates(most_before, faults_before, least_after, faults_after) is Change.WORSE
+    return Change.WORSE if is_worse else Change.NONE
 
 
 def compare_false_alarms(test: JudgedSides) -> Change:
@@ -333,6 +368,8 @@ def _measure_time_to_undo(fault: ActiveFault) -> int:
 
 def _measure_extra_delay(test: JudgedSides, measure_delay: Callable[[ActiveFault], int]) -> float:
     """Return how much longer the tool typically took before the change than after it."""
+    if not test.has_faults:  # the system made them itself
+        return 0.0
     before, after = (
         median(measure_delay(fault) for judged in side for fault in list_active_faults(judged.run))
         for side in test.sides

@@ -56,7 +56,8 @@ class JudgedRun:
 
     @property
     def fault_span(self) -> FaultSpan | None:
-        if self.fault and self.fault.keys() >= {"injected", "undone"}:
+        is_own = "own" in self.summary.get("detection", ())  # its two times only enclose the run
+        if self.fault and self.fault.keys() >= {"injected", "undone"} and not is_own:
             return self.fault["injected"], self.fault["undone"]
         return None
 
@@ -119,6 +120,10 @@ class JudgedSides:
     @property
     def runs(self) -> Side:
         return [*self.before, *self.after]
+
+    @property
+    def has_load(self) -> bool:
+        return not any(judged.run.plan.get("no_load") for judged in self.runs)
 
     @property
     def has_faults(self) -> bool:

@@ -20,7 +20,7 @@ _HTTP = "url method headers omit_headers cookies body body_file form files parts
 # A row is a class, the prefix of some keys, and their names. `*` stands for every key with that prefix.
 _ROWS = (
     # The experiment file. Of its `[[fault]]` tables, only the one that was injected counts.
-    (KeyClass.NONE, "", "version name env_file accept.* require.that require.outage"),
+    (KeyClass.NONE, "", "version name hypothesis env_file accept.* require.that require.outage"),
     (KeyClass.NONE, "", "load.* require.deadline fault.lasts"),  # `run.json` has the values that were really used
     (KeyClass.TEST, "put.", f"{_HTTP} task args kwargs queue in_worker prepare command vary read_whole"),
     (KeyClass.TEST, "setup.", f"{_HTTP} status capture"),
@@ -34,7 +34,7 @@ _ROWS = (
     (KeyClass.TEST, "app.", "ignore longest"),
     (KeyClass.SYSTEM, "app.", "broker transport_options ssl consumer_timeout"),
     (KeyClass.NONE, "app.", "prefix journals ignore_effects errors overlaps lost_work long_tasks brief_tasks treat_as"),
-    (KeyClass.TEST, "fault.", "inject undo component confirm_url confirm_command"),
+    (KeyClass.TEST, "fault.", "inject undo log command line component confirm_url confirm_command"),
     (KeyClass.NONE, "fault.", "name recovers"),
     (KeyClass.TARGET, "process.", "pid_file command cwd unit container part stop kill wrapper grace"),
     (KeyClass.SYSTEM, "process.", "start exec"),
@@ -56,11 +56,11 @@ _ROWS = (
     (KeyClass.SYSTEM, "ALERT_", "PING_URL PING_INTERVAL"),
     # `run.json`.
     (KeyClass.TEST, "run.", "model threads pause lockstep rate arrivals shape replay maintenance timeout deadline"),
-    (KeyClass.TEST, "run.", "request reconciled timed_by_witness fault receptor_availability connection_mode"),
+    (KeyClass.TEST, "run.", "request reconciled timed_by_witness fault receptor_availability connection_mode no_load"),
     (KeyClass.SYSTEM, "run.", "system_files"),
     (KeyClass.NONE, "run.", "experiment_file made_with made_with.settings"),  # each of their keys has its own class
     (KeyClass.NONE, "run.", "version experiment seed requests duration planned sequential"),
-    (KeyClass.NONE, "run.", "requirements outage outage_requests count_by is_connection_mode_chosen"),
+    (KeyClass.NONE, "run.", "hypothesis requirements outage outage_requests count_by is_connection_mode_chosen"),
     # The experiment file, the fault or `made_with` says the same.
     (KeyClass.NONE, "run.", "url system_options status_only hops declared_hops clock_step edited_files"),
     (KeyClass.NONE, "run.", "receptor_has_outages replaced_receptors"),

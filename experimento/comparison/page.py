@@ -114,7 +114,7 @@ def summarize_page(tests: Sequence[JudgedSides]) -> list[str]:
         gains = list_gains(test)
         has_whole_share = gains and test.has_comparable_wholes and gains[0].benefit is not Benefit.DETECTION
         texts = [state_whole_share(test)] if has_whole_share else []
-        texts += [state_figure(test, gain) for gain in gains] or [_(_UNMEASURED)]
+        texts += [state_figure(test, gain) for gain in gains] or [_explain_unmeasured(test)]
         texts += [state_credit(gain) for gain in gains[:1]]
         texts += [*_describe_test_changes(test), *_iter_alarms(test)]
         lines += [to_plain(_add_fault_name(test, text)) for text in dict.fromkeys(texts)]
@@ -169,8 +169,12 @@ def _build_statement(test: JudgedSides) -> Document:
         results.append([Styled(_quote(figures), bold=True), " ", credit])
     return [
         Paragraph([_label(label, f"{text}.") for label, text in describe_procedure(test)]),
-        Paragraph(results or [Styled(_(_UNMEASURED), bold=True)]),
+        Paragraph(results or [Styled(_explain_unmeasured(test), bold=True)]),
     ]
+
+
+def _explain_unmeasured(test: JudgedSides) -> str:
+    return _(_UNMEASURED) if test.has_load else _("En alguna ejecución no se observó la detección de ningún fallo.")
 
 
 def _state_verdicts(tests: Sequence[JudgedSides]) -> str:
@@ -301,7 +305,7 @@ def _build_overview(tests: Sequence[JudgedSides]) -> Table:
 def _build_results(test: JudgedSides) -> Document:
     """Return the main figure's chart, the requirements, and what limits them."""
     rows = _list_requirement_rows(test)
-    if test.has_comparable_wholes:
+    if test.has_load and test.has_comparable_wholes:
         rows.append(_build_share_row(test, "service"))
         rows += [_build_share_row(test, "reported")] if test.has_answers else []
     gains = list_gains(test)
@@ -397,9 +401,9 @@ def _iter_limits(test: JudgedSides) -> Iterator[Text]:
     for figure in test.figures if test.has_comparable_wholes else ():
         if figure.rank is None and figure.change is not Change.UNKNOWN:
             yield [report.label_figure((figure.subject, None)), ": ", _describe_chance(figure), "."]
-    if test.has_other_holds:
+    if test.has_load and test.has_other_holds:
         yield _("El fallo no se mantuvo el mismo tiempo, así que los porcentajes de toda la carga no se comparan.")
-    elif not test.has_comparable_wholes:
+    elif test.has_load and not test.has_comparable_wholes:
         yield _("Las cargas no duraron lo mismo, y un mismo corte pesa menos en la más larga.")
     if len(test.before) == 1:
         yield _("Hay una sola ejecución por lado. Para saber si el resultado se repite, compare tres o más por lado.")
@@ -547,7 +551,7 @@ def _build_conditions(test: JudgedSides) -> Section:
     blocks: Document = [
         _tabulate(_("Dato"), rows),
         Section(_("Igual antes y después"), [Facts(shared)]),
-        Details(_("Todas las cifras"), report.build_all_figures(test.figures)),
+        *([Details(_("Todas las cifras"), report.build_all_figures(test.figures))] if test.has_load else []),
     ]
     return Section(_add_fault_name(test, _("Las ejecuciones")), blocks)
 

@@ -18,7 +18,7 @@ from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.judging import flag_within_limit
-from experimento.reports.detection import describe_source
+from experimento.reports.detection import describe_fault_source, describe_source
 from experimento.runs.file_entries import read_entries
 from experimento.runs.latency import END_TO_END, GET
 from experimento.stats import requirements
@@ -85,6 +85,8 @@ def describe_procedure(test: JudgedSides) -> list[tuple[str, str]]:
         name = f"«{test.fault_name}» ({test.fault_title})" if test.fault_title else f"«{test.fault_name}»"
         injections = _describe_sides(test, _describe_injections)
         rows.append((_("Fallo"), f"{name}; {injections}" if test.fault_name else injections))
+    elif all("own" in judged.summary.get("detection", ()) for judged in test.runs):
+        rows.append((_("Fallo"), _describe_sides(test, _describe_own_faults)))
     if all(map(list_detections, test.sides)):
         rows.append((_("Monitor"), _describe_sides(test, name_monitor)))
     return rows
@@ -97,6 +99,8 @@ def _describe_sides(test: JudgedSides, describe: Callable[[Side], str]) -> str:
 
 def _describe_load(side: Side) -> str:
     plan = side[-1].run.plan
+    if plan.get("no_load"):
+        return _("ninguna")
     if plan.get("model") == "closed" and (users := plan.get("threads")):
         pace = ngettext("{n} usuario", "{n} usuarios a la vez", users, n=count(users))
     else:
@@ -118,6 +122,13 @@ def _describe_injections(side: Side) -> str:
         return _("{injections} y se mantuvo {time}", injections=injections, time=longest)
     sentence = N_("{injections} y se mantuvo entre {shortest} y {longest}")
     return _(sentence, injections=injections, shortest=shortest, longest=longest)
+
+
+def _describe_own_faults(side: Side) -> str:
+    detection = list_detections(side)[-1]
+    sentence = N_("«{name}», que el propio sistema produce y anota en {source}; observado durante {time}")
+    watched = _format_roughly(detection["own"]["watched"])
+    return _(sentence, name=detection["fault"], source=describe_fault_source(detection["own"]), time=watched)
 
 
 def _format_roughly(microseconds: float) -> str:
@@ -206,7 +217,8 @@ def _describe_detection(side: Side) -> str:
     detections = list_detections(side)
     repetitions = [repetition for detection in detections for repetition in detection["repetitions"]]
     times = [repetition["detection"] for repetition in repetitions if repetition["detection"] is not None]
-    text = _("detectó {n} de {total} fallos", n=count(len(times)), total=count(len(repetitions)))
+    seen = sum(repetition["outcome"] == "seen" for repetition in repetitions)
+    text = _("detectó {n} de {total} fallos", n=count(seen), total=count(len(repetitions)))
     if times:
         typical, slowest = map(format_duration, (median_low(times), max(times)))
         text = _(

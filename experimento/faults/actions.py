@@ -36,7 +36,7 @@ from comun.ids import get_key
 from comun.messages import QUEUES, Role
 from comun.store.outbox import Outbox
 from experimento.exits import Exit
-from experimento.faults import detection
+from experimento.faults import detection, own_faults, unloaded_run
 from experimento.faults import report as table
 from experimento.faults.catalogue import Fault
 from experimento.faults.early_end import EndWatch, make_end_check
@@ -58,8 +58,9 @@ from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import send_one_request
 
-__all__ = ["FULL", "QUIET", "after_experiment_control", "after_method_control", "before_experiment_control", "end",
-           "inject", "load", "loading", "repeat", "steady", "verdict"]  # fmt: skip
+__all__ = ["FULL", "QUIET", "after_experiment_control", "after_method_control", "before_experiment_control",
+           "close_run", "end", "inject", "load", "loading", "open_run", "repeat", "steady", "verdict",
+           "watch"]  # fmt: skip
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
@@ -195,6 +196,55 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
         return code
 
 
+def open_run(requirements: Sequence[str], out: str, told: str, configuration: Configuration = None) -> None:
+    """Take the place of `load` for a file without `[put]`: create the run, and write its path to the file `told`."""
+    state = _get_state(configuration)
+    with state.step():
+        scope = FaultScope.of(configuration)
+        folder = unloaded_run.open_run(scope.require_system(), scope.settings, Path(out).resolve(), requirements)
+        state.pointer = Path(told).resolve()
+        state.is_unloaded = True
+        files.replace(state.pointer, str(folder), errors="surrogateescape")
+
+
+def close_run(configuration: Configuration = None) -> None:
+    """Judge the run that `open_run` created. Raises SuiteError."""
+    state = _get_state(configuration)
+    with state.step():
+        scope = FaultScope.of(configuration)
+        unloaded_run.close_run(scope.require_system(), scope.settings, _find_run(state))
+
+
+def watch(
+    fault: str, plan: Mapping[str, Any], seconds: float, told: str = "", configuration: Configuration = None
+) -> dict[str, int]:
+    """Read the faults that the system makes itself, for `seconds`. With `told`, as in `loading`, a load is starting.
+
+    Returns the start and end of that period, under the names that `repeat` uses. Raises SuiteError.
+    """
+    state = _get_state(configuration)
+
+    def wait_for_run() -> Path:
+        if told:
+            loading(0, told, configuration)
+        return _find_run(state)
+
+    with state.step():
+        scope = FaultScope.of(configuration)
+        state.fault = fault
+        state.injected, state.undone = own_faults.watch_own_faults(
+            scope, scope.fault(fault), RepeatPlan(**plan), wait_for_run, seconds
+        )
+    return {"injected": state.injected, "undone": state.undone}
+
+
+def _find_run(state: ExperimentState) -> Path:
+    """Return the folder of the experiment's run. Raises SuiteError if a step has failed."""
+    if state.failure or state.pointer is None:
+        raise SuiteError(state.failure or _("La carga no ha empezado."))
+    return files.read_path(state.pointer)
+
+
 def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     """Inject a fault and return the time as "at", in microseconds since the epoch. Raises SuiteError."""
     state = _get_state(configuration)
@@ -216,22 +266,21 @@ def repeat(
     """
     state = _get_state(configuration)
     with state.step():
-        if state.failure or state.pointer is None:
-            raise SuiteError(state.failure or _("La carga no ha empezado."))
+        folder = _find_run(state)
         scope = FaultScope.of(configuration)
         state.fault = fault
         definition = scope.fault(fault)
-        watch = EndWatch()
+        end_watch = EndWatch()
 
         def hold(now: Callable[[], int]) -> tuple[int, int]:
             is_over = make_end_check(scope, definition)
             started, ended = _inject(scope, fault, now, is_held=True)
-            watch.start(is_over, now, ended)
+            end_watch.start(is_over, now, ended)
             return started, ended
 
         def undo(now: Callable[[], int]) -> tuple[int, int]:
-            watch.stop()
-            if definition.ends_process and watch.is_still_over():  # its `start` would add a second instance
+            end_watch.stop()
+            if definition.ends_process and end_watch.is_still_over():  # its `start` would add a second instance
                 rollback.forget(scope.history, fault)
             times = _undo(scope, fault, now)
             if definition.ends_process:
@@ -242,8 +291,7 @@ def repeat(
                     )
             return times
 
-        actions = detection.FaultActions(hold, undo, lambda: state.is_loading, watch.get_span)
-        folder = files.read_path(state.pointer)
+        actions = detection.FaultActions(hold, undo, lambda: state.is_loading or state.is_unloaded, end_watch.get_span)
         state.injected, state.undone = detection.run_detection(
             scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
         )
@@ -408,10 +456,10 @@ def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -
 
 
 def _is_up(system: System) -> bool:
-    """Return whether the system's processes are running and it accepts a request."""
+    """Return whether the system's processes are running and, if its file has a request, it accepts one."""
     if not all(is_table_running(system, process) for process in system.tables.process):
         return False
-    return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
+    return not system.has_load or send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
 
 
 def _is_steady(suite: Running, settings: Settings) -> bool:

@@ -51,6 +51,11 @@ class Fault:
         return self.action == "command" and not self.arguments.get("confirm_key")
 
     @property
+    def is_own(self) -> bool:
+        """Whether the system makes it itself, so that it is only read from a log."""
+        return self.action == "own"
+
+    @property
     def component(self) -> str:
         """The name of the process or component that it breaks, which replaces `{component}` in `[monitor]`."""
         return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])
@@ -206,6 +211,12 @@ def make_command_fault(name: str, component: str, lasts: float, recovers: float,
     title = _("las órdenes «inject» y «undo» del archivo")
     arguments = {"name": name, "component": component or name, "confirm_key": confirm_key}
     return Fault(name, title, "command", arguments, lasts, recovers=recovers)
+
+
+def make_own_fault(name: str, component: str, lasts: float) -> Fault:
+    """Return the fault of a `[[fault]]` table with `line`. Lines closer than `lasts` seconds are one fault."""
+    title = _("lo produce el propio sistema, y se lee en su registro")
+    return Fault(name, title, "own", {"component": component or name}, lasts)
 
 
 def build_application_faults(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:

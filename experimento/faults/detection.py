@@ -66,6 +66,8 @@ class LiveRequests:
 
         Return None if none that began after `since` (microseconds) has ended.
         """
+        if self._plan.get("no_load"):
+            return True
         self._read()
         if not self._records or self._records[-1].intended < since:
             return None
@@ -217,7 +219,7 @@ def choose_timing(repeat: RepeatPlan, period: float | None) -> Timing:
 
 def estimate_min_seconds(load: FaultLoad, fault: Fault, *, is_suite: bool = False) -> float:
     """Return the duration of a fault's experiment if detection and recovery take no time."""
-    if (repeat := load.repeat) is None:
+    if (repeat := load.repeat) is None or fault.is_own:
         return load.seconds
     shortest_period = heartbeat.PERIOD if is_suite else None
     waits = repeat.times * choose_timing(repeat, shortest_period).spread / 2
@@ -287,17 +289,22 @@ def _find_monitor_api(scope: FaultScope) -> MonitorApi:
     return MonitorApi.at(get_running_suite(scope.settings).url, scope.settings)
 
 
-def open_source(monitor: Monitor, scope: FaultScope) -> Source:
-    """Start reading a monitor. Raises SuiteError."""
+def open_source(monitor: Monitor, scope: FaultScope, patterns: StatePatterns | None = None) -> Source:
+    """Start reading a monitor. `patterns` replace those of its log. Raises SuiteError."""
     if monitor.target or scope.system is None:
         return SuiteTarget(_find_monitor_api(scope), monitor.target)
     if monitor.url:
         return StateUrl(monitor)
-    patterns = StatePatterns(monitor.down, monitor.up)
-    if monitor.log:
-        return MonitorLogFile(scope.system.folder / monitor.log, patterns, monitor.log)
+    patterns = patterns or StatePatterns(monitor.down, monitor.up)
+    return open_log(monitor.log, monitor.command, scope.system.folder, patterns)
+
+
+def open_log(log: str, command: str, folder: Path, patterns: StatePatterns) -> Source:
+    """Start following a file or, without one, a command. Raises SuiteError."""
+    if log:
+        return MonitorLogFile(folder / log, patterns, log)
     try:
-        return LogCommand(monitor.command, scope.system.folder, patterns)
+        return LogCommand(command, folder, patterns)
     except OSError as exc:
         raise SuiteError(files.describe_error(exc)) from exc
 
@@ -306,6 +313,7 @@ def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[b
     """Read the monitor of an experiment file for a moment. Return whether an experiment could start, and a message."""
     other_system = None if scope.system and scope.system.is_suite else scope.system
     faults = [fault for fault in list_faults(other_system).values() if {"process", "component"} & set(fault.arguments)]
+    faults = [fault for fault in faults if not fault.is_own]
     if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
     try:

@@ -6,7 +6,7 @@ again. `chaos run` accepts the same document. Format: https://chaostoolkit.org/r
 
 import re
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -57,6 +57,8 @@ class FaultLoad:
     baseline: float = 0.0  # the least seconds before the fault, in which `masked` learns the usual answers
     recovers: float | None = None  # seconds of `--recovers`, which replace each fault's own limit
     monitor_entries: tuple[FileEntry, ...] = ()  # the `[monitor]` of a file for the suite, whose `load` gets no file
+    hypothesis: Mapping[str, str] = field(default_factory=dict)  # that file's field of `run.json`
+    unloaded_requirements: tuple[str, ...] = ()  # those of a file without `[put]`, for which no `load` runs
 
     @property
     def before(self) -> float:
@@ -98,6 +100,19 @@ def build_experiment(
         options.append("--until-stopped")
         plan = asdict(replace(load.repeat, hold=fault.lasts))
         steps = [_make_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
+    opening = [
+        {**_make_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
+        _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
+    ]
+    if load.repeat and fault.is_own:  # it reads the logs while it waits for the load
+        told = "" if load.unloaded_requirements else pointer
+        steps = [
+            _make_activity("action", REPEAT, "watch", fault=fault.name, plan=plan, seconds=load.seconds, told=told)
+        ]
+        del opening[1]
+    if texts := list(load.unloaded_requirements):
+        opening = [_make_activity("action", _("el inicio"), "open_run", requirements=texts, out=out, told=pointer)]
+        steps.append(_make_activity("action", _("el informe"), "close_run"))
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
     limit = {"recovers": load.recovers} if load.recovers else {}
     return {
@@ -110,14 +125,7 @@ def build_experiment(
             "title": _("la suite está como debe"),
             "probes": [{**steady, "tolerance": True}, {**verdict, "tolerance": 0}],
         },
-        "method": [
-            {
-                **_make_activity("action", _("la carga"), "load", options=options, out=out, told=pointer),
-                "background": True,
-            },
-            _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
-            *steps,
-        ],
+        "method": [*opening, *steps],
         "rollbacks": [undo],
     }
 

@@ -17,7 +17,7 @@ from experimento.judgement.measures import (
     is_wholly_unjudged,
     measure_run,
 )
-from experimento.judgement.periods import split_by_fault
+from experimento.judgement.periods import Periods, split_by_fault
 from experimento.judgement.summary import summarize
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.witness_times import assume_earliest_ends, flag_borderline
@@ -72,6 +72,7 @@ class FaultResult:
     times: FaultTimes | None = None  # what divided the run into the three phases
     borderline: int = 0  # requests that the witnesses show neither on time nor late
     is_recovery_unclear: bool = False  # it is within the limit only if the work ended before the witnesses showed it
+    has_phases: bool = True  # without them, no recovery was measured
 
     @property
     def broken(self) -> bool:
@@ -105,10 +106,12 @@ def measure_result(
     if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure_run(run)
-    periods = split_by_fault(run, measures, times)
+    has_phases = not (fault.is_own or run.plan.get("no_load"))  # they need requests, and the fault's end
+    nothing = np.zeros(len(measures.served), bool)
+    periods = split_by_fault(run, measures, times) if has_phases else Periods(nothing, nothing, nothing)
     accounting = summary["accounting"]
     required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
-    recovery = _measure_slowest_recovery(run, measures, times, required)
+    recovery = _measure_slowest_recovery(run, measures, times, required) if has_phases else None
     earliest = assume_earliest_ends(run, measures)
     return FaultResult(
         name=fault.name,
@@ -132,6 +135,7 @@ def measure_result(
         undecided=count_unknown_outcomes(run, measures) + sum(record.client_limit for record in run.records),
         times=times,
         borderline=int(flag_borderline(run, measures).sum()),
+        has_phases=has_phases,
         is_recovery_unclear=bool(run.ends)
         and _is_within_limit(fault, _measure_slowest_recovery(run, earliest, times, required))
         and not _is_within_limit(fault, recovery),
@@ -193,6 +197,8 @@ def decide_exit(fault: Fault, found: FaultResult) -> Exit:
 def _is_recovered(fault: Fault, outcome: FaultResult) -> bool | None:
     """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
+    if not outcome.has_phases:
+        return True
     if fault.name == NOTHING or _is_within_limit(fault, outcome.recovery):
         return True
     if outcome.is_recovery_unclear:

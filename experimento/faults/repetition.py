@@ -142,6 +142,7 @@ class Repeater:
         record["blind"] += blind
         for change in observer.changes[known_changes:]:
             if change.state is ReportedState.DOWN:
+                self._prove_earlier_misses()
                 record["false_alarms"].append({"at": change.at, "cleared": None})
             elif record["false_alarms"]:
                 record["false_alarms"][-1]["cleared"] = change.at
@@ -195,6 +196,7 @@ class Repeater:
         undo_at = max(failure["end"] + self._observations.get("hold", 0), (failure["at"] or 0) + self._linger)
         if undo_at > self._now():
             self._poll_until(lambda: False, undo_at)
+        known_changes = len(observer.changes)
         is_visible = failure["outcome"] == "seen" and observer.shows_up
         recovery = self._observe_action(
             self._controls.undo, ReportedState.UP, self._recovery_timeout if is_visible else 0
@@ -207,9 +209,21 @@ class Repeater:
             recovery |= {"outcome": "unobserved", "at": None, "obstacle": {"code": code, "detail": ""}}
         if failure["outcome"] != "seen":  # a report that comes late is not a false alarm
             self._poll_until(lambda: observer.is_down, self._now() + self._quiet_period)
+            self._note_late_alarm(failure, observer.changes[known_changes:])
         if not is_visible:
             self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}
+
+    def _note_late_alarm(self, failure: Sighting, since_undo: list[StateChange]) -> None:
+        """Record an alarm that followed the undo, as from a monitor that notices a silence only when it ends."""
+        alarm = next((change for change in since_undo if change.state is ReportedState.DOWN), None)
+        if alarm is None:
+            return
+        self._prove_earlier_misses()
+        if failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
+            self._mark_missed(failure)
+        if failure["outcome"] == "missed":
+            failure["late"] = alarm.at
 
     def _excuse_if_over(self, failure: Sighting) -> None:
         """Count no miss for a fault that ended before its timeout.

@@ -8,7 +8,7 @@ is "Met", and `verdict_text.py` says why. `report_json.py` writes `faults.json`.
 from collections.abc import Sequence
 
 from comun.i18n.figures import THIN, count, decimal, percent
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.messages import Status
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
@@ -87,7 +87,9 @@ def render_page(
     all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "", rerun: str = ""
 ) -> str:
     """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
-    return page.render_page(build_document(all_played, load, rerun), _("Fallos inyectados"), experiment, footer=made)
+    is_own = bool(all_played) and all(fault_run.fault.is_own for fault_run in all_played)
+    kind = _("Fallos del propio sistema") if is_own else _("Fallos inyectados")
+    return page.render_page(build_document(all_played, load, rerun), kind, experiment, footer=made)
 
 
 def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = None, rerun: str = "") -> str:
@@ -122,6 +124,10 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
     name = fault_run.fault.name
     detection = fault_run.summary.get("detection")  # only a repeated fault has it
     times = len(detection["repetitions"]) if detection else 0
+    if detection and "own" in detection:
+        watched = format_duration(detection["own"]["watched"])
+        sentence = N_("Fallos «{name}» que el propio sistema produjo en {time}: {n}.")
+        return _(sentence, name=name, time=watched, n=count(times))
     if not times:
         return _("Prueba con el fallo «{name}».", name=name)
     return ngettext(
@@ -136,9 +142,14 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
 def _describe_early_undo(fault_runs: Sequence[FaultRun]) -> list[str]:
     """Say that the faults ended at the monitor's report. A system may survive those, and not a longer one."""
     detections = [fault_run.summary["detection"] for fault_run in fault_runs if "detection" in fault_run.summary]
+    detections = [detection for detection in detections if "own" not in detection and _has_load(fault_runs)]
     if any(detection["failures"]["seen"] and not detection.get("hold") for detection in detections):
         return [_("Cada fallo se deshizo al avisar el monitor: no se probó uno más largo.")]
     return []
+
+
+def _has_load(fault_runs: Sequence[FaultRun]) -> bool:
+    return not any(fault_run.run and fault_run.run.plan.get("no_load") for fault_run in fault_runs)
 
 
 def _describe_request(fault_runs: Sequence[FaultRun]) -> Paragraph:
@@ -196,6 +207,11 @@ def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
     ranks = _list_detection_ranks(fault_runs)
     titles = list_column_titles(ranks)
     rows = [build_row(fault_run, ranks) for fault_run in fault_runs]
+
+    if not _has_load(fault_runs):
+        kept = [0, *range(_FIGURES + 1, len(titles))]
+        cells: list[list[Text]] = [[quote_whole(row[column]) for column in kept] for row in rows]
+        return [Table([titles[column] for column in kept], cells, is_prose=True)]
 
     def select_columns(heading: str, columns: Sequence[int]) -> Section:
         cells: list[list[Text]] = []
@@ -330,7 +346,8 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
         "confianza. Un recuento, como misses==0, habla solo de esta ejecución.",
         sure=percent(0.95),
     )
-    sentences = [_describe_load(load), confidence] if load else [confidence]
+    has_injections = not all(fault_run.fault.is_own for fault_run in fault_runs)
+    sentences = [_describe_load(load), confidence] if load and has_injections else [confidence]
     blocks: list[Block] = [Paragraph(sentences)]
     for fault_run in fault_runs:
         # With several faults, the report's opening gives no reason for a met requirement.
@@ -378,8 +395,10 @@ def format_summary_line(played: FaultRun) -> str:
     """Return a line such as "met · service 100 % · lost 0 · duplicated 0 · recovery 0.2 s"."""
     verdict = describe_verdict(played)
     result = played.result
-    if result is None:
+    if result is None or not _has_load([played]):
         return verdict
+    if played.fault.is_own:
+        return _("{verdict} · servicio {service}", verdict=verdict, service=format_phase(result.whole))
     recovery = "—" if played.recovery is None else decimal(played.recovery / 1e6, 1) + THIN + "s"
     figures = {"verdict": verdict, "service": format_phase(result.whole), "recovery": recovery}
     # A test of detection or masking needs no count of losses, so two dashes would only distract.

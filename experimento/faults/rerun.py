@@ -10,6 +10,7 @@ from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.faults.verdict_text import count_deciding_repetitions
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
+from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
 from experimento.stats.requirements import MASKED, OF_MONITOR
 from experimento.stats.verdict import Verdict
@@ -54,6 +55,9 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
         yield "--duration", to_recover
     for item in summary.get("requirements", ()):
         if item["subject"] in OF_MONITOR:
+            if fault.is_own and item["more"]:
+                done = len(summary["detection"]["repetitions"])
+                yield "--duration", estimate_watch_seconds(done + item["more"], done, summary["detection"]["own"])
             continue
         if item["subject"] == MASKED:
             shares = summary.get("masked", {}).get("unavailable")

@@ -123,7 +123,9 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
         # The engine must not receive Ctrl-C: it would roll back only after its load had finished.
         engine = start_program(argv, sandbox.environment, output.fileno(), KILL, shared_locks)
     try:
-        if load.repeat:
+        if fault.is_own:
+            _show_own_faults(engine, folder, load)
+        elif load.repeat:
             _show_repetitions(engine, folder, load, load.repeat.times)
         while engine.poll() is None:
             _wait_briefly(engine)
@@ -165,7 +167,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
 
 def _record_fault(run_path: Path, fault: Fault, load: FaultLoad) -> None:
     """Add to `run.json` what its load could not know."""
-    arguments = {} if fault.action == "command" else fault.arguments  # those only repeat its `[[fault]]` table
+    arguments = {} if fault.action in ("command", "own") else fault.arguments  # those only repeat its `[[fault]]` table
     definition: FaultDefinition = {
         "name": fault.name,
         "action": fault.action,
@@ -173,7 +175,7 @@ def _record_fault(run_path: Path, fault: Fault, load: FaultLoad) -> None:
         "lasts": fault.lasts,
         "is_repeated": load.repeat is not None,
     }
-    plan = files.read_json(run_path / records.PLAN) | {"fault": definition}
+    plan = files.read_json(run_path / records.PLAN) | {"fault": definition, **load.hypothesis}
     plan["experiment_file"] = [*plan.get("experiment_file", ()), *load.monitor_entries]
     records.write_document(run_path / records.PLAN, plan)
 
@@ -216,10 +218,26 @@ def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: Fault
                     bar.update(len(finished), f"{text} · {time_left}" if is_running else text)
 
 
+def _show_own_faults(engine: subprocess.Popen[bytes], folder: Path, load: FaultLoad) -> None:
+    """Show the seconds, faults and alarms so far, until the engine exits."""
+    total = round(load.seconds)
+    with ProgressBar(make_console(), _("Segundos"), total) as bar:
+        while engine.poll() is None:
+            _wait_briefly(engine)
+            with suppress(OSError, SuiteError):  # the run has not started yet
+                observations = detection.read_observations(files.read_path(folder / "folder"))
+                if observations and (own := observations.get("own")):
+                    numbers = {"faults": count(len(observations["repetitions"])), "alarms": count(own["alarms"])}
+                    seconds = min(total, round(own["watched"] / 1e6))
+                    bar.update(seconds, _("fallos: {faults} · alarmas: {alarms}", **numbers))
+
+
 def measure_fault(
     fault: Fault, run: Run, scope: FaultScope, times: tuple[int, int], *, back: int | None, steady: bool
 ) -> FaultRun:
     """Judge the run of a fault that was injected and undone at these `times` (microseconds)."""
+    if run.plan.get("no_load"):
+        return FaultRun(fault, run, measure_result(fault, run, *times, unknown=None, steady=steady))
     if not run.records:
         return FaultRun(fault, failed=(_("La carga no ha empezado."),))
     start = run.records[0].intended

@@ -29,6 +29,7 @@ from experimento.faults.catalogue import (
     build_suite_faults,
     is_added_process,
     make_command_fault,
+    make_own_fault,
 )
 from experimento.faults.confirmation import Confirmation
 from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
@@ -76,7 +77,7 @@ class FaultScope:
         file = Path(path).resolve()
         if file == STOCK:
             return cls(settings, file)
-        system = read_system(file, make_variable_lookup(settings))
+        system = read_system(file, make_variable_lookup(settings), needs_load=False)
         return cls(settings, file, None if system.is_suite else system)
 
     @property
@@ -88,6 +89,12 @@ class FaultScope:
     def environment(self) -> dict[str, str]:
         """The environment from which `load` finds the same system."""
         return get_user_environment() | {"VAR_DIR": str(self.settings.var_dir), "EXPERIMENT": str(self.file or "")}
+
+    def require_system(self) -> System:
+        """Return the system of its experiment file. Raises SuiteError if it is the suite."""
+        if self.system is None:
+            raise SuiteError(_("Este paso necesita el archivo de experimento de otro sistema."))
+        return self.system
 
     def fault(self, name: str) -> Fault:
         """Return one of its faults. Raises SuiteError."""
@@ -128,7 +135,9 @@ def list_faults(system: System | None, processes: Iterable[str] = ()) -> dict[st
     process_names = [process.name for process in system.tables.process]
     faults = build_application_faults(process_names, has_redis=system.tables.app is not None and system.broker.is_redis)
     command_faults = [
-        make_command_fault(table.name, table.component, table.lasts, table.recovers, table.confirm_key)
+        make_own_fault(table.name, table.component, table.lasts if "lasts" in table.model_fields_set else 0)
+        if table.line
+        else make_command_fault(table.name, table.component, table.lasts, table.recovers, table.confirm_key)
         for table in system.tables.fault
     ]
     faults = {name: fault for name, fault in faults.items() if name not in _list_signal_faults(system)}

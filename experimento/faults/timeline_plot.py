@@ -8,8 +8,9 @@ from experimento.reports.timeline_plot import build_timelines
 
 
 def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
-    """Return the chart of a fault's requests over time; None if the fault could not be run."""
-    if played.run is None or played.result is None:
+    """Return the chart of a fault's requests over time; None if the fault could not be run, or had no load."""
+    if played.run is None or played.result is None or not played.run.records:
         return None
-    (timeline,) = build_timelines([(played.run, (played.result.injected, played.result.undone))])
+    span = None if played.fault.is_own else (played.result.injected, played.result.undone)
+    (timeline,) = build_timelines([(played.run, span)])
     return timeline

@@ -28,10 +28,11 @@ class ExperimentState:
         default_factory=MonotonicClock
     )  # the load's kind of clock, which a clock fault does not step
     injection: Injection | None = None
+    is_unloaded: bool = False  # its run has begun, and has no load
 
     @property
     def has_begun(self) -> bool:
-        return self.load is not None or bool(self.fault or self.failure)
+        return self.load is not None or self.is_unloaded or bool(self.fault or self.failure)
 
     @property
     def is_loading(self) -> bool:
@@ -40,7 +41,8 @@ class ExperimentState:
     @property
     def is_over(self) -> bool:
         """Whether there is an outcome: a failure, or a finished load and a fault that was undone."""
-        return bool(self.failure) or (self.load is not None and not self.is_loading and bool(self.undone))
+        has_run = self.is_unloaded or self.load is not None
+        return bool(self.failure) or (has_run and not self.is_loading and bool(self.undone))
 
     def record_injection(self) -> None:
         """Write to the load's run that the injection has just returned."""

@@ -266,7 +266,8 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
 
     gaps = summary.get("gaps", ())
     early_end = result.summary.get("detection", {}).get("stopped")  # why the repetitions stopped
-    if early_end and not any(early_end in gap for gap in gaps):
+    reasons = [item["reason"] for item in summary.get("requirements", ())]
+    if early_end and early_end not in reasons and not any(early_end in gap for gap in gaps):
         yield early_end
     if gaps:
         yield from _iter_gaps(summary, result)
@@ -293,7 +294,7 @@ def _advise_confirmation(item: RequirementResult, summary: Summary) -> str:
     advice = _("alargue la ejecución")
     if item["more"] and parse_requirement(item["text"]).of_monitor:
         done = len(summary["detection"]["repetitions"])
-        advice = advise_repetitions(done + item["more"], done)
+        advice = advise_repetitions(done + item["more"], done, summary["detection"].get("own"))
     return _(
         "falta confirmar que {requirement} no cumple. {advice}",
         requirement=item["text"],
@@ -330,6 +331,8 @@ def build_next_step(fault_runs: Sequence[FaultRun], path: str, rerun: str) -> Do
         step = _("Siguiente paso: repita la prueba con más peticiones.")
         if count_deciding_repetitions(fault_runs):
             step = _("Siguiente paso: repita el fallo más veces.")
+        elif any(fault_run.fault.is_own for fault_run in fault_runs):
+            step = _("Siguiente paso: observe el sistema durante más tiempo.")
         return [Paragraph([*location, step]), Code(rerun)]
     if code is Exit.MET and not path:  # the page need not say "hand in this page"
         return []
@@ -378,7 +381,7 @@ def count_deciding_repetitions(fault_runs: Sequence[FaultRun]) -> int | None:
     totals = []
     for fault_run in fault_runs:
         for item in fault_run.summary.get("requirements", ()):
-            if item["subject"] in OF_MONITOR and item["more"]:
+            if item["subject"] in OF_MONITOR and item["more"] and not fault_run.fault.is_own:
                 done = len(fault_run.summary["detection"]["repetitions"])
                 totals.append(done + item["more"])
     return max(totals, default=None)

@@ -39,6 +39,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("model", "threads", "requests", "pause", "lockstep", "rate", "duration", "arrivals", "seed", "url", "timeout"),
     *("planned", "outage", "shape", "maintenance", "experiment", "request", "status_only"),
     *("independent_tasks", "timed_by_witness", "buffered_witnesses"),
+    "no_load",
     "system_options",
     "replaced_receptors",
     "surplus_checks",
@@ -54,6 +55,9 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
     """Return when and how the run was made. `partly_read` counts the responses that were left before their end."""
     started = int(measures.intended.min(initial=2**62)) if len(measures.intended) else 0
     ended = int(max(measures.intended.max(initial=0), measures.done.max(initial=0)))
+    if run.plan.get("no_load"):
+        started = run.plan.get("started", 0)
+        ended = run.plan.get("ended", started)
     seconds = max(0, ended - started) / 1e6
     maintenance = measures.intended - measures.clock  # maintenance time before each request
     counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
@@ -63,7 +67,7 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
         "started": started,
         "ended": ended,
         "seconds": seconds,
-        "rate": len(measures.intended) / counted if counted else None,
+        "rate": len(measures.intended) / counted if counted and not plan.get("no_load") else None,
         "plan": cast(
             "RunPlan", {name: _sanitise_plan_value(plan[name]) for name in _PLAN_KEYS if plan.get(name) is not None}
         ),
@@ -232,7 +236,7 @@ def has_fault_left_no_trace(summary: Summary) -> bool:
     if was_noticed:
         return False
     detection = summary.get("detection")
-    if detection and detection["failures"]["seen"]:
+    if detection and (detection["failures"]["seen"] or detection.get("late")):
         return False
     return not has_new_main_value(summary.get("count_by"))
 
@@ -242,6 +246,11 @@ def doubt_injection(summary: Summary) -> str:
     if summary["service"]["good"] != summary["service"]["total"]:
         return _(
             "nada confirma que «inject» rompiera algo, porque no fallaron más peticiones de lo habitual. "
+            "Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
+        )
+    if summary["run"]["plan"].get("no_load"):
+        return _(
+            "nada confirma que «inject» rompiera algo, porque el monitor no avisó de ninguna inyección. "
             "Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
         )
     if "detection" in summary:

@@ -18,6 +18,10 @@ from experimento.stats.requirements import DETECTION, RECOVERY_DETECTION, Metric
 
 HOUR = 3_600e6  # microseconds
 _SHARES = (0.5, 0.95)  # percentiles that are reported without a requirement
+BUFFERED = N_(
+    "las líneas llegan en bloques: vacíe el búfer tras cada una (en Python, PYTHONUNBUFFERED=1 o flush) o, si un "
+    "fallo escribe varias, fije «lasts»"
+)
 _OBSTACLES: Mapping[ObstacleCode, str] = {
     "unreadable": N_("no se pudo leer el monitor: {detail}"),
     "unmatched": N_("nada coincidió nunca con la condición de caída de [monitor]; lo último que se leyó: {detail}"),
@@ -31,6 +35,13 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
     "refuted": N_("un requisito ya no se puede cumplir; con --repeat se hacen todas"),
     "unrecovered": N_("las peticiones seguían fallando al acabar el plazo de recuperación"),
     "load_ended": N_("la carga terminó antes que las repeticiones"),
+    "no_fault": N_("no se vio ningún fallo; lo último que se leyó en su registro: {detail}"),
+    "no_alarm": N_("no se vio ninguna alarma; lo último que se leyó del monitor: {detail}"),
+    "unreadable_faults": N_("no se pudo leer el registro de los fallos: {detail}"),
+    "other_ids": N_("ninguna alarma lleva el id de un fallo; el último de cada registro: {detail}"),
+    "buffered": BUFFERED,
+    "default_timeout": N_("hubo alarmas después del plazo por omisión: fije «timeout» en [monitor]"),
+    "interrupted": N_("el experimento se interrumpió"),
 }
 
 
@@ -42,6 +53,8 @@ def describe_obstacle(obstacle: Obstacle | None) -> str:
     text = _(_OBSTACLES[obstacle["code"]], detail=detail or _("ninguna línea"))
     if obstacle["code"] in ("unmatched", "unmatched_up") and set(detail) & set("(["):
         text += "; " + _("«down» y «up» son expresiones regulares: escriba \\( y \\[ para un paréntesis o un corchete")
+    if obstacle["code"] in ("no_fault", "no_alarm"):
+        text += "; " + _("revise la expresión regular, y que ningún búfer retenga las líneas (PYTHONUNBUFFERED=1)")
     return text
 
 
@@ -52,6 +65,8 @@ def select_sightings(observations: Observations, subject: str) -> list[Sighting]
     """
     if subject != RECOVERY_DETECTION:
         return [repetition["failure"] for repetition in observations["repetitions"]]
+    if "own" in observations:  # their end is unknown
+        return []
     return [
         repetition["recovery"]
         for repetition in observations["repetitions"]
@@ -79,6 +94,8 @@ def list_obstacles(sightings: Iterable[Sighting]) -> list[str]:
 
 def explain_early_end(observations: Observations) -> str:
     """Explain why the experiment ended before its plan; "" if it did not."""
+    if "own" in observations:  # no number of them was planned
+        return describe_obstacle(observations["stopped"])
     done = len(observations["repetitions"])
     planned = observations["planned"]
     if done >= planned and observations["stopped"] is None:
@@ -98,7 +115,7 @@ def describe_detection(observations: Observations, requirements: Sequence[Requir
     recoveries = select_sightings(observations, RECOVERY_DETECTION)
     required = [item.share for item in requirements if item.of_monitor and item.kind is MetricKind.TIME]
     shares = sorted({*_SHARES, *required})
-    return {
+    detection: Detection = {
         "fault": clean(observations["fault"]),
         "source": clean(observations["source"]),
         "monitor": clean(observations["monitor"]),
@@ -117,6 +134,25 @@ def describe_detection(observations: Observations, requirements: Sequence[Requir
         "false_alarms": summarize_false_alarms(observations),
         "repetitions": [_summarize_repetition(item) for item in observations["repetitions"]],
     }
+    if late := count_late_alarms(failures):
+        detection["late"] = late
+    if own := observations.get("own"):
+        detection["own"] = {**own, "source": clean(own["source"]), "name": clean(own["name"])}
+        detection["failures"]["action"] = None
+    if is_untimed(observations):
+        detection["failures"] |= {"percentiles": {}, "shortest": None, "longest": None, "reading": None}
+        for repetition in detection["repetitions"]:
+            repetition["detection"] = None
+    return detection
+
+
+def is_untimed(observed: Observations | Detection) -> bool:
+    """Return whether a log was buffered. That shortens the times if it has the faults, and else lengthens them."""
+    return "own" in observed and observed["own"]["is_buffered"]
+
+
+def count_late_alarms(failures: Iterable[Sighting]) -> int:
+    return sum("late" in failure for failure in failures)
 
 
 def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percentile | None:

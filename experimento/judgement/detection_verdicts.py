@@ -13,13 +13,14 @@ from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
 from experimento.judgement.requirements import COMPLIES, decide_count, make_result
-from experimento.runs.detection import Observations, Sighting
+from experimento.runs.detection import Observations, OwnFaults, Sighting
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Interval, exact
 from experimento.stats.requirements import FALSE_ALARMS, RECOVERY_DETECTION, MetricKind, Requirement
 from experimento.stats.verdict import Verdict, compare_with_target
 
+_WATCH_MARGIN = 1.3  # the number of faults in a given time varies
 _TIME_CONCLUSIONS = {
     Verdict.MET: N_("eso demuestra que avisa a tiempo al menos el {share} de las veces"),
     Verdict.NOT_MET: N_("eso demuestra que avisa a tiempo menos del {share} de las veces"),
@@ -39,18 +40,57 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
         return make_result(requirement, Verdict.INCONCLUSIVE, why)
     sightings = detection.select_sightings(observations, requirement.subject)
     stopped = detection.explain_early_end(observations)
+    if why := _explain_unjudgeable(requirement, observations):
+        return make_result(requirement, Verdict.INCONCLUSIVE, why)
     if requirement.subject == FALSE_ALARMS:
         item = _judge_false_alarms(requirement, observations, sightings, is_complete=not stopped)
     elif _shows_nothing(requirement, sightings):
         causes = detection.list_obstacles(sightings) or [stopped or _("el monitor no informó del fallo")]
-        return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([_("ninguna repetición observada"), *causes]))
+        opening = [] if "own" in observations else [_("ninguna repetición observada")]
+        return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([*opening, *causes]))
     elif requirement.kind is MetricKind.COUNT:
-        item = _judge_miss_count(requirement, sightings)
+        item = _judge_miss_count(requirement, observations)
     else:
-        item = _judge_share(requirement, sightings, tested, is_complete=not stopped)
+        item = _judge_share(requirement, observations, tested, is_complete=not stopped)
     if stopped and item["verdict"] != Verdict.NOT_MET:
         return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {stopped}"}
     return item
+
+
+def _explain_unjudgeable(requirement: Requirement, observations: Observations) -> str:
+    """Return why a system's own faults say nothing about a requirement; "" if they may."""
+    if "own" not in observations:
+        return ""
+    if requirement.subject == RECOVERY_DETECTION:
+        return _("el registro de los fallos no dice cuándo terminan")
+    if not observations["repetitions"]:
+        return detection.explain_early_end(observations)
+    needs_times = requirement.kind is MetricKind.TIME or not observations["own"]["is_by_id"]
+    if needs_times and detection.is_untimed(observations):
+        return _(detection.BUFFERED)
+    return ""
+
+
+def _count_lucky_pairs(observations: Observations, successes: int) -> int:
+    """Return how many of the successes a stray alarm may explain.
+
+    If such an alarm hides a failure with probability q, each failure that shows stands for q / (1 - q) hidden ones.
+    One more is assumed, so that a flawless run is doubted too.
+    """
+    chance = observations["own"]["chance"] if "own" in observations else 0.0
+    if chance >= 1:
+        return successes
+    failures = len(observations["repetitions"]) - successes
+    return min(successes, round((failures + 1) * chance / (1 - chance)))
+
+
+def _explain_luck(observations: Observations) -> str:
+    if observations["own"]["is_by_id"]:
+        return _("tantas alarmas son falsas que el monitor pudo acertar por azar")
+    return _(
+        "el azar podría explicar los aciertos, porque sobran alarmas, o los fallos son pocos o se solapan: "
+        "emparéjelos con un grupo (?P<id>…) en «line» y «down», espácielos o alargue la ejecución"
+    )
 
 
 def _shows_nothing(requirement: Requirement, sightings: Sequence[Sighting]) -> bool:
@@ -95,11 +135,13 @@ def _count_successes(requirement: Requirement, sightings: Sequence[Sighting]) ->
     return certain, possible
 
 
-def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested: int, *, is_complete: bool) -> Item:
+def _judge_share(requirement: Requirement, observations: Observations, tested: int, *, is_complete: bool) -> Item:
     """Judge a percentile or a share of misses, as the share of independent repetitions that comply."""
+    sightings = detection.select_sightings(observations, requirement.subject)
     total = len(sightings)
     certain, possible = _count_successes(requirement, sightings)
-    interval = Interval(exact(certain, total).low, exact(possible, total).high)
+    lucky = _count_lucky_pairs(observations, certain)
+    interval = Interval(exact(certain - lucky, total).low, exact(possible, total).high)
     verdict = compare_with_target(interval, requirement.share)
     observed: float | None
     if requirement.kind is MetricKind.TIME:
@@ -113,23 +155,25 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested
         reported_interval = Interval(1 - interval.high, 1 - interval.low)
         parts = [_describe_misses(sightings)]
         conclusions = _MISS_CONCLUSIONS
-    parts += _describe_unobserved(sightings)
+    parts += [*_describe_late_alarms(observations, sightings), *_describe_unobserved(sightings)]
     if is_complete or verdict is Verdict.NOT_MET:  # a run that ended early can only refute
         parts.append(_(conclusions[verdict], share=percent(requirement.share)))
     needed = None
     chance = intervals.binomial_p_value(possible, total, requirement.share)
     if verdict is Verdict.NOT_MET and is_complete and chance > ALPHA / tested:
         needed = intervals.count_repetitions_needed(possible, total, requirement.share, tested)
+    elif verdict is Verdict.INCONCLUSIVE and lucky:
+        parts.append(_explain_luck(observations))
     elif verdict is Verdict.INCONCLUSIVE:
         uncertain = possible - certain - detection.count_sightings(sightings, "unobserved")
-        parts += [_describe_imprecision(uncertain, sightings)] if uncertain > 0 else []
+        parts += [_describe_imprecision(uncertain, observations, sightings)] if uncertain > 0 else []
         needed = intervals.count_repetitions_needed(certain, total, requirement.share, tested)
         if not is_complete:
             needed = None  # the reason for the early end is what stands in the way
         elif needed is not None and certain < possible and certain < requirement.share * total:
             needed = None  # the uncertain repetitions would never refute it
         else:
-            parts.append(advise_repetitions(needed, total))
+            parts.append(advise_repetitions(needed, total, observations.get("own")))
     return make_result(
         requirement,
         verdict,
@@ -143,11 +187,17 @@ def _judge_share(requirement: Requirement, sightings: Sequence[Sighting], tested
     )
 
 
-def _judge_miss_count(requirement: Requirement, sightings: Sequence[Sighting]) -> Item:
+def _judge_miss_count(requirement: Requirement, observations: Observations) -> Item:
+    sightings = detection.select_sightings(observations, requirement.subject)
     missed = detection.count_sightings(sightings, "missed")
-    verdict = decide_count(requirement, missed, missed + detection.count_sightings(sightings, "unobserved"))
-    reason = "; ".join([_describe_misses(sightings), *_describe_unobserved(sightings)])
-    return make_result(requirement, verdict, reason, observed=missed)
+    seen = detection.count_sightings(sightings, "seen")
+    lucky = _count_lucky_pairs(observations, seen)
+    verdict = decide_count(requirement, missed, len(sightings) - seen + lucky)
+    parts = [_describe_misses(sightings), *_describe_late_alarms(observations, sightings)]
+    parts += _describe_unobserved(sightings)
+    if verdict is Verdict.INCONCLUSIVE and lucky:
+        parts.append(_explain_luck(observations))
+    return make_result(requirement, verdict, "; ".join(parts), observed=missed)
 
 
 def _judge_false_alarms(
@@ -162,16 +212,23 @@ def _judge_false_alarms(
     doubts = []
     if not number and all(sighting["outcome"] == "unobserved" for sighting in failures):
         doubts = detection.list_obstacles(failures) or [_("ninguna repetición observada")]
+    own = observations.get("own")
+    unsure = own["unsure_alarms"] if own else 0
+    if own and own["chance"] >= 1 and not number:
+        doubts.append(_explain_luck(observations))
+    if unsure:
+        causes = [cause for cause in detection.list_obstacles(failures) if cause not in doubts]
+        parts += [_("alarmas sin pareja que quizá no sean falsas: {n}", n=count(unsure)), *causes]
     if requirement.kind is MetricKind.COUNT:
         if alarms["blind"]:
             doubts.append(
                 _("el monitor no se pudo leer durante {time} sin fallo", time=format_duration(alarms["blind"]))
             )
-        verdict = decide_count(requirement, number, inf if doubts else number)
+        verdict = decide_count(requirement, number, inf if doubts else number + unsure)
         return make_result(requirement, verdict, "; ".join(parts + doubts), observed=number)
     low = alarms["low"] / 3_600
     high = alarms["high"] / 3_600
-    is_met = high <= requirement.value and not doubts
+    is_met = bound_poisson_mean(number + unsure)[1] / seconds <= requirement.value and not doubts
     verdict = Verdict.NOT_MET if low > requirement.value else Verdict.MET if is_met else Verdict.INCONCLUSIVE
     rate = _format_hourly_rate(requirement.value * 3_600)
     if verdict is Verdict.NOT_MET:
@@ -179,7 +236,7 @@ def _judge_false_alarms(
     elif verdict is Verdict.MET and is_complete:
         parts.append(_("eso demuestra que no hay más de {rate} por hora", rate=rate))
     elif verdict is Verdict.INCONCLUSIVE and not doubts:
-        time = spoken(ceil(compute_healthy_time_needed(requirement, number)))
+        time = spoken(ceil(compute_healthy_time_needed(requirement, number + unsure)))
         parts.append(_("hacen falta {time} sin fallo y sin más falsas alarmas", time=time))
     chance = intervals.poisson_p_value(number, requirement.value * seconds)
     reason = "; ".join(parts + doubts)
@@ -235,13 +292,24 @@ def _describe_misses(sightings: Sequence[Sighting]) -> str:
     return _("{n} de {total} fallos quedaron sin detectar", n=count(missed), total=count(len(sightings)))
 
 
+def _describe_late_alarms(observations: Observations, sightings: Sequence[Sighting]) -> list[str]:
+    if not (number := detection.count_late_alarms(sightings)):
+        return []
+    values = {"n": count(number), "timeout": format_duration(observations["timeout"])}
+    if "own" in observations:
+        return [_("en {n} de ellos la alarma llegó tarde, pasado el plazo de {timeout}", **values)]
+    return [_("en {n} de ellos la alarma llegó tarde, pasado el plazo de {timeout} y ya deshecho el fallo", **values)]
+
+
 def _describe_unobserved(sightings: Sequence[Sighting]) -> list[str]:
     if not (number := detection.count_sightings(sightings, "unobserved")):
         return []
     return [_("{n} sin observar: {why}", n=count(number), why="; ".join(detection.list_obstacles(sightings)))]
 
 
-def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
+def _describe_imprecision(number: int, observations: Observations, sightings: Sequence[Sighting]) -> str:
+    if "own" in observations:
+        return _("en {n} de los fallos, la medida no dice de qué lado del límite cae el tiempo", n=count(number))
     return _(
         "en {n} de las repeticiones, la medida no dice de qué lado del límite cae el tiempo; la acción "
         "tardó hasta {action} y el monitor se observó hasta {watched} después",
@@ -253,10 +321,21 @@ def _describe_imprecision(number: int, sightings: Sequence[Sighting]) -> str:
     )
 
 
-def advise_repetitions(needed: int | None, done: int) -> str:
-    """Say how many repetitions would decide a requirement."""
+def estimate_watch_seconds(needed: int, done: int, own: OwnFaults) -> int:
+    """Return the duration in which a system that made `done` faults probably makes the `needed` ones."""
+    return ceil(_WATCH_MARGIN * own["watched"] / 1e6 * needed / done)
+
+
+def advise_repetitions(needed: int | None, done: int, own: OwnFaults | None = None) -> str:
+    """Say how many repetitions would decide a requirement or, for a system's `own` faults, how long a run."""
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
+    if own:
+        seconds = estimate_watch_seconds(needed, done, own)
+        advice = N_(
+            "para decidirlo hacen falta unos {n} fallos, que a este ritmo piden {time}: use --duration {value}s"
+        )
+        return _(advice, n=count(needed), time=spoken(seconds), value=str(seconds))
     return _(
         "para decidirlo hacen falta {n} repeticiones, {more} más que ahora: use --repeat {value}",
         n=count(needed),

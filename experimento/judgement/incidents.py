@@ -102,6 +102,8 @@ def _find_failure_streaks(run: Run, measures: Measures) -> Iterator[IncidentEntr
 
 
 def _iter_injected_incidents(observations: Observations) -> Iterator[IncidentEntry]:
+    if "own" in observations:  # an incident needs an end
+        return
     previous = None  # the last recovery, also from a repetition that is not listed
     for repetition in observations["repetitions"]:
         failure = repetition["failure"]

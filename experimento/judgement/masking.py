@@ -52,6 +52,8 @@ class Masking(NamedTuple):
 def list_active_faults(run: Run) -> list[ActiveFault]:
     """Return the run's injections in time order."""
     if run.observations is not None:
+        if "own" in run.observations:  # nothing was injected, and no fault's end is known
+            return []
         pairs = ((repetition["failure"], repetition["recovery"]) for repetition in run.observations["repetitions"])
         return [ActiveFault(down["start"], down["end"], up["start"], up["end"], up["at"] or 0) for down, up in pairs]
     last = max((record.intended + 1 for record in run.records), default=0)

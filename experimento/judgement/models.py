@@ -7,6 +7,7 @@ from typing import Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from experimento.runs.detection import OwnFaults
 from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict
 
@@ -372,6 +373,8 @@ class Detection(TypedDict):
     misses: MissShare
     false_alarms: FalseAlarms
     repetitions: list[RepetitionEntry]
+    late: NotRequired[int]  # misses whose alarm came afterwards
+    own: NotRequired[OwnFaults]  # the system made the faults itself
 
 
 class IncidentEntry(TypedDict):

@@ -36,7 +36,9 @@ def split_by_fault(run: Run, measures: Measures, times: FaultTimes) -> Periods:
 
 
 def find_periods(run: Run, measures: Measures) -> Periods | None:
-    """Return the periods from what the run itself has stored; None if it had no fault."""
+    """Return the periods from what the run itself has stored; None if it had no fault with a known end."""
+    if run.observations is not None and "own" in run.observations:
+        return None
     if run.fault_times is not None:
         return split_by_fault(run, measures, run.fault_times)
     injections = [event for event in run.events if event.kind is EventKind.INJECTED]

@@ -2,7 +2,7 @@
 
 import csv
 import io
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from comun.text import csv_cell
@@ -42,6 +42,14 @@ def render_csv(summary: Summary) -> str:
         if item["effect"] and item["low"] is None:
             figures["interval"] = _NO_INTERVAL
         writer.writerows(_to_csv_rows("requirement", item["text"], figures))
+    if not summary["run"]["plan"].get("no_load"):
+        writer.writerows(_iter_request_rows(summary, unmeasured_downtime))
+    for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
+        writer.writerows(_to_csv_rows(*section))
+    return out.getvalue()
+
+
+def _iter_request_rows(summary: Summary, unmeasured_downtime: list[str]) -> Iterator[tuple[str, str, str, Any]]:
     for name, share in (
         ("service", summary["service"]),
         ("reported", summary["reported"]),
@@ -49,33 +57,30 @@ def render_csv(summary: Summary) -> str:
     ):
         if not share:
             continue
-        figures = {key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")}
+        figures: dict[str, object] = {
+            key: value for key, value in share.items() if key not in ("basis", "bounded", "doubt")
+        }
         if not share["bounded"]:
             figures |= {"low": None, "high": None, "interval": _NO_INTERVAL}
-        writer.writerows(_to_csv_rows("availability", name, figures))
+        yield from _to_csv_rows("availability", name, figures)
     requests: Mapping[str, Any] = summary["requests"]
-    writer.writerows(
-        _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
-    )
+    yield from _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
     if accounting := summary["accounting"]:
         unmeasured = {"unmeasured": accounting.get("unmeasured")}
         ends: dict[str, int] = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
         findings: dict[str, int] = {name: accounting[name]["count"] for name in FINDINGS}
-        writer.writerows(_to_csv_rows("checks", "", ends | unmeasured))
-        writer.writerows(_to_csv_rows("findings", "", findings | unmeasured))
+        yield from _to_csv_rows("checks", "", ends | unmeasured)
+        yield from _to_csv_rows("findings", "", findings | unmeasured)
     downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {}), "proven": None}
-    writer.writerows(_to_csv_rows("downtime", "", {**downtime, "unmeasured": unmeasured_downtime}))
+    yield from _to_csv_rows("downtime", "", {**downtime, "unmeasured": unmeasured_downtime})
     for outage in summary["events"]["stretches"]:
-        writer.writerows(_to_csv_rows("outage", str(outage["from"]), outage))
+        yield from _to_csv_rows("outage", str(outage["from"]), outage)
     for event in summary["events"]["list"]:
-        writer.writerow(("event", csv_cell(event["name"]), event["kind"], event["at"]))
+        yield "event", csv_cell(event["name"]), event["kind"], event["at"]
     for stage, row in summary["latency"].items():
-        writer.writerows(_to_csv_rows("latency", stage, row))
+        yield from _to_csv_rows("latency", stage, row)
     for stage, percentiles in summary.get("served_latency", {}).items():
-        writer.writerows(_to_csv_rows("served_latency", stage, percentiles))
-    for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
-        writer.writerows(_to_csv_rows(*section))
-    return out.getvalue()
+        yield from _to_csv_rows("served_latency", stage, percentiles)
 
 
 def _list_unmeasured_downtime(summary: Summary) -> list[str]:

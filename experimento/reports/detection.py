@@ -7,6 +7,7 @@ from typing import Any
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.added_answers import discount_added_answers
+from experimento.judgement.detection import BUFFERED, is_untimed
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import (
@@ -27,6 +28,7 @@ from experimento.judgement.wording import (
     format_latency,
     lacks_work_times,
 )
+from experimento.runs.detection import OwnFaults
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.requirements import MASKED
@@ -120,7 +122,10 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
         rows.append((_("Margen de los fallos no detectados"), describe_interval(misses["low"], misses["high"])))
     if alarms["low"] is not None and alarms["high"] is not None:
         rows.append((_("Ritmo de falsas alarmas"), describe_hourly_interval(alarms["low"], alarms["high"])))
-    return [*rows, (_("Observador"), _describe_observer(detection)), (_("Fases"), _describe_phases(detection))]
+    rows.append((_("Observador"), _describe_observer(detection)))
+    if "own" in detection:
+        return [*rows, (_("Emparejamiento"), _describe_pairing(detection["own"], detection["timeout"]))]
+    return [*rows, (_("Fases"), _describe_phases(detection))]
 
 
 def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterator[tuple[str, str]]:
@@ -130,8 +135,13 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
     format_times = _format_times_with_intervals if for_programs else _format_report_times
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
-    if early_ends := _describe_early_ends(detection):
+    if own := detection.get("own"):
+        numbers = {"faults": count(len(detection["repetitions"])), "alarms": count(own["alarms"])}
+        yield _("Leído"), _("fallos: {faults} · alarmas: {alarms}", **numbers)
+    elif early_ends := _describe_early_ends(detection):
         yield _("Duración real del fallo"), early_ends
+    if is_untimed(detection):
+        yield _("Tiempo de detección"), _("no se midió, porque {why}", why=_(BUFFERED))
     if failures["percentiles"]:
         yield _("Tiempo de detección"), format_times(failures)
     if detection["recoveries"]["percentiles"]:
@@ -140,9 +150,15 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
         interval = f" ({describe_interval(misses['low'], misses['high'])})" if for_programs else ""
         yield _("Fallos no detectados"), of_total + interval
+    if late := detection.get("late"):
+        yield _("Alarmas que llegaron tarde"), count(late)
     if alarms["per_hour"] is not None:
         yield _("Falsas alarmas"), describe_false_alarms(alarms["count"], alarms["healthy"])
-    if detection["causes"]:
+    if own and own["unsure_alarms"]:
+        yield _("Alarmas dudosas"), count(own["unsure_alarms"])
+    if own and detection["causes"]:
+        yield _("Sin observar"), f"{count(failures['unobserved'])}: {'; '.join(detection['causes'])}"
+    elif detection["causes"]:
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
         text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
         yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
@@ -226,8 +242,22 @@ def _describe_observer(detection: Detection) -> str:
         parts.append(_("resolución medida: {time}", time=format_duration(reading)))
     if (action := detection["failures"]["action"]) is not None:
         parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=format_duration(action)))
-    parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
+    if "own" not in detection:
+        parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
     return "; ".join(parts)
+
+
+def describe_fault_source(own: OwnFaults) -> str:
+    """Name where a system's own faults are read, as in "the log engine.csv"."""
+    return _(_SOURCES.get(own["source"], "{name}"), name=own["name"])
+
+
+def _describe_pairing(own: OwnFaults, timeout: int) -> str:
+    source = describe_fault_source(own)
+    if own["is_by_id"]:
+        return _("cada fallo que muestra {source}, con la alarma que lleva su id", source=source)
+    sentence = N_("cada fallo que muestra {source}, con la siguiente alarma libre, si llega en {time}")
+    return _(sentence, source=source, time=format_duration(timeout))
 
 
 def _describe_phases(detection: Detection) -> str:
@@ -334,6 +364,8 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
                     f"{side}_{rank}",
                     {key: "inf" if time is None else time for key, time in figures.items()},
                 )
+        if own := detection.get("own"):
+            yield "detection", "own", {**own, "name": None}
         misses = detection["misses"]
         yield "detection", "misses", {**misses, "unmeasured": list(misses) if misses["ratio"] is None else []}
         alarms = detection["false_alarms"]

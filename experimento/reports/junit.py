@@ -29,7 +29,8 @@ def render_junit(summary: Summary) -> str:
     cases = [_judge_requirement(item, partly_read)._replace(seconds=seconds) for item in summary["requirements"]]
     findings = finding_texts.format_findings(finding_texts.get_run_findings(summary))
     diagnoses = "\n".join([*summary.get("problems", ()), *findings])
-    cases.append(_judge_accounting(summary)._replace(output=diagnoses))
+    if not summary["run"]["plan"].get("no_load"):
+        cases.append(_judge_accounting(summary)._replace(output=diagnoses))
     return junit.render(summary["name"], "experimento.disponibilidad", cases, started, seconds=seconds)
 
 

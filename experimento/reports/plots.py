@@ -3,6 +3,7 @@
 from math import floor, log10
 from typing import Any
 
+from experimento.judgement.detection import is_untimed
 from experimento.judgement.models import Summary
 from experimento.stats.formatting import format_duration
 from experimento.stats.requirements import DETECTION, MetricKind
@@ -29,6 +30,8 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
     """
     if not (detection := summary.get("detection")) or not (repetitions := detection["repetitions"]):
         return None
+    if is_untimed(detection):
+        return None
     limits = [
         (item["limit"], item["text"])
         for item in summary["requirements"]
@@ -46,6 +49,7 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
         *(int(tick) for tick in choose_ticks(max(len(repetitions), _MOST_TICKS)) if 1 < tick <= len(repetitions)),
     ]
     return {
+        "is_own": "own" in detection,
         "x": [(to_x(number), number) for number in numbers],
         "y": [(100 - scale_to_axis(tick, high), format_duration(tick) if tick else "0") for tick in choose_ticks(high)],
         "limits": [(100 - scale_to_axis(limit, high), text) for limit, text in limits],

@@ -121,7 +121,7 @@ def advise_reading_commands() -> str:
 def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return the provenance as (title, text) rows. The changed settings come last."""
     made_with = run["made_with"]
-    load = [(_("Carga"), _describe_load(run["plan"]))]
+    load = [(_("Carga"), _("ninguna") if run["plan"].get("no_load") else _describe_load(run["plan"]))]
     if connections := run["plan"].get("connections"):
         load.append((_("Conexiones"), count(connections)))
     if not made_with:

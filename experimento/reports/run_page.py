@@ -382,6 +382,9 @@ def describe_load(summary: Summary) -> Text:
     run = summary["run"]
     total = summary["requests"]["intended"]
     plan = run["plan"]
+    if plan.get("no_load"):
+        started = Moment(run["started"], f"{format_timestamp(run['started'])} UTC", has_date=True)
+        return join(" · ", [_("Sin carga"), format_duration(run["seconds"] * 1e6), started])
     model = plan.get("model")
     users = plan.get("threads")
     per_user = plan.get("requests")

@@ -70,9 +70,13 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
     cause = Paragraph([*map(_quote, wording.describe_cause(summary))], Emphasis.ALARM)
     answer = _build_answer(summary, for_programs=for_programs)
     opening: Document = [cause, answer] if for_terminal else [replace(answer, blocks=[cause, *answer.blocks])]
+    provenance_rows = list_provenance_rows(summary["run"])
+    provenance = Section(_("Con qué se hizo"), [Facts([(title, _quote(text)) for title, text in provenance_rows])])
+    if summary["run"]["plan"].get("no_load"):
+        detection = _build_detection(summary, for_programs=for_programs)
+        return [*opening, detection, provenance, OnPage([], [_build_warnings(summary)])]
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
     sums = _describe_accounting(summary, for_programs=for_programs)
-    provenance = list_provenance_rows(summary["run"])
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
     )
@@ -87,10 +91,7 @@ def build_document(summary: Summary, *, for_programs: bool = False, for_terminal
         OnPage([] if is_answers_only(summary) else [run_page.build_trails(summary)]),
         _build_accounting(summary),
         OnPage(build_edit_section(summary["run"]["made_with"])),
-        Section(
-            _("Con qué se hizo"),
-            [Facts([(title, _quote(text)) for title, text in provenance])],
-        ),
+        provenance,
         # The caveats come here so that a terminal ends with the requirements.
         OnPage([run_page.explain_method(summary)], [*_build_limits(summary), _build_warnings(summary)]),
     ]
@@ -492,6 +493,6 @@ def _list_warnings(summary: Summary) -> list[str]:
         warnings.append(_("lo que informa el receptor no encaja con su configuración: revise el instrumento"))
     if summary["run"]["interrupted"]:
         warnings.append(_("la ejecución no ha llegado a su final: se juzga lo que se hizo"))
-    if wording.is_rerun_tempting(summary):
+    if wording.is_rerun_tempting(summary) and not summary["run"]["plan"].get("no_load"):  # its figures are of requests
         warnings.append(wording.warn_against_reruns())
     return warnings

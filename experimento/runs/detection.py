@@ -13,7 +13,7 @@ from typing import Literal, NotRequired
 from typing_extensions import TypedDict
 
 from experimento.runs import records, stored_messages
-from experimento.runs.validation import Integer, Text
+from experimento.runs.validation import Integer, Number, Text
 
 DETECTION = "detection.json"
 INJECTION = "injection.json"
@@ -31,6 +31,14 @@ ObstacleCode = Literal[
     "refuted",  # the remaining repetitions could not have changed the verdict
     "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
+    # Only for the faults that a system makes itself:
+    "no_fault",  # no line matched `line`; the detail is the last one
+    "no_alarm",  # like "unmatched"
+    "unreadable_faults",  # their log could not be read; the detail says why
+    "other_ids",  # no alarm had the id of any fault; the detail has one of each
+    "buffered",  # the lines arrived in blocks, so the alarm may be unread, or cannot be told from others
+    "default_timeout",  # an alarm came after a timeout that the file did not set
+    "interrupted",
 ]
 
 
@@ -53,6 +61,7 @@ class Sighting(TypedDict):
     after: Integer
     at: Integer | None  # None unless the outcome is "seen"
     obstacle: Obstacle | None  # None unless the outcome is "unobserved"
+    late: NotRequired[Integer]  # the alarm of a miss came then: after the undo, or after the timeout of an own fault
 
 
 class Repetition(TypedDict):
@@ -69,6 +78,19 @@ class FalseAlarm(TypedDict):
 
     at: Integer
     cleared: Integer | None
+
+
+class OwnFaults(TypedDict):
+    """How the faults that a system makes itself were read. Each is a repetition whose end is unknown."""
+
+    source: Text  # the key of `[[fault]]` that was read: "log" or "command"
+    name: Text  # its path or program, without secrets
+    watched: Integer  # the time in which faults counted
+    alarms: Integer
+    unsure_alarms: Integer  # they have no fault, and yet may not be false
+    is_by_id: bool  # otherwise faults and alarms were paired by arrival
+    is_buffered: bool  # either log arrived in blocks, so no time is known
+    chance: Number  # that a fault which the monitor missed was paired all the same
 
 
 class Observations(TypedDict):
@@ -90,6 +112,7 @@ class Observations(TypedDict):
     blind: Integer  # time without a fault in which the monitor could not be read
     stopped: Obstacle | None  # the reason for ending before `planned`
     unchecked: NotRequired[bool]  # the fault is a command whose effect nothing confirmed; absent in older runs
+    own: NotRequired[OwnFaults]  # absent if the faults were injected
 
 
 class Injection(TypedDict):

@@ -16,7 +16,7 @@ COMMAND_KEYS = frozenset(
     (
         *("put.command", "put.prepare", "witness.command", "monitor.command"),
         *("process.start", "process.stop", "process.kill", "process.exec"),
-        *("fault.inject", "fault.undo", "fault.confirm_command"),
+        *("fault.inject", "fault.undo", "fault.confirm_command", "fault.command"),
     )
 )
 UNKNOWN_VALUE = "…"  # replaces a cut value whose digest covers a secret, and so matches no later one

@@ -109,6 +109,7 @@ class RunPlan(TypedDict, total=False):
 
     version: Integer
     # The load.
+    no_load: bool  # the experiment file has no `[put]`, so the run has no requests
     model: Text | None  # "closed", "open" or "locust"
     url: Text | None
     threads: Integer | None
@@ -126,6 +127,7 @@ class RunPlan(TypedDict, total=False):
     timeout: Number | None  # seconds
     planned: Integer | None  # total number of requests
     # The criteria.
+    hypothesis: Text  # the author's own words; no verdict depends on them
     requirements: list[Text]
     deadline: Number  # seconds
     outage: Text | None  # the longest outage that the user declared

@@ -150,6 +150,7 @@ def _list_declared_paths(system: System) -> list[Path]:
     """Return the experiment's own files, and those that it names as output."""
     tables = system.tables
     names = [tables.env_file, tables.monitor.log if tables.monitor else ""]
+    names += [fault.log for fault in tables.fault]
     names += [process.pid_file for process in tables.process]
     for witness in tables.witness:
         names += [witness.file, _get_local_path(witness.database), _get_local_path(witness.result_backend)]

@@ -22,7 +22,7 @@ from experimento.runs.models import FileEntry
 from experimento.system.file import env_file, expansion, shell
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.record import WrittenFile, record_file
-from experimento.system.file.schema import DEFAULT_BROKER, Experiment
+from experimento.system.file.schema import DEFAULT_BROKER, Experiment, UnloadedExperiment
 from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.request_fields import list_fields, select_fields
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 _DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 
 SUITE_FILE = Path(__file__).with_name("callcenter.toml")
-_KEYS_BESIDE_SUITE = {"version", "name", "env_file", "monitor", "load", "require"}  # they describe no other system
+# These keys describe no other system.
+_KEYS_BESIDE_SUITE = {"version", "name", "hypothesis", "env_file", "monitor", "load", "require"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +95,11 @@ class System:
         return any(witness.ledger for witness in self.tables.witness)
 
     @property
+    def has_load(self) -> bool:
+        """Whether its file has a `[put]`."""
+        return not isinstance(self.tables, UnloadedExperiment)
+
+    @property
     def checks_status_only(self) -> bool:
         """Whether nothing checks the content of another application's HTTP answers."""
         return bool(self.tables.put.url) and not (self.tables.request.checks_content or self.is_suite)
@@ -132,6 +138,11 @@ class System:
             options += ["--url", self.shown_url]
         return options
 
+    def describe_hypothesis(self) -> dict[str, str]:
+        """Return the `run.json` field with the author's hypothesis, if the file has one."""
+        hypothesis = self.tables.hypothesis.strip()
+        return {"hypothesis": mask(hypothesis, self.secrets)} if hypothesis else {}
+
     def list_entries(self) -> list[FileEntry]:
         """Return the file's keys as a run stores them, without secrets."""
         return record_file(self.written, self.tables, self.secrets, has_other_url=self.has_other_url)
@@ -162,12 +173,15 @@ class System:
         return {**load, **{name: value for name, value in from_require.items() if value is not None}}
 
 
-def read_system(path: Path, variable: Callable[[str], str | None]) -> System:
-    """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError."""
-    return parse_system(toml_reader.read(path), path, variable)
+def read_system(path: Path, variable: Callable[[str], str | None], *, needs_load: bool = True) -> System:
+    """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError.
+
+    Unless the caller `needs_load`, a file with a `[[fault]]` may lack `[put]`.
+    """
+    return parse_system(toml_reader.read(path), path, variable, needs_load=needs_load)
 
 
-def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -> System:
+def parse_system(text: str, path: Path, variable: Callable[[str], str | None], *, needs_load: bool = True) -> System:
     """Validate the text of an experiment file that is, or will be, at `path`. Raises ConfigurationError."""
     file = _ExperimentFile(text, path, variable)
     formats.check_version(path, file.data.get("version"), 1)
@@ -180,7 +194,10 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None]) -
         env_path = path.resolve().parent / name
         file.stored = env_file.read(env_path)
         file.lacks_env_file = not env_path.exists()
-    tables = file.load(Experiment)
+    is_unloaded = bool(file.data.get("fault")) and "put" not in file.data
+    tables = file.load(UnloadedExperiment if is_unloaded else Experiment)
+    if is_unloaded and needs_load:
+        raise file.make_error([((), _("falta [put]; sin esa tabla, el archivo solo sirve para «faults» y «check»"))])
     file.check_body(("put", "body"), tables.put)
     for index, step in enumerate(tables.setup):
         file.check_body(("setup", index, "body"), step)

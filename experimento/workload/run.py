@@ -303,6 +303,7 @@ def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
         **({"maintenance": order.maintenance} if order.maintenance else {}),
         **({"clock_step": order.clock_step} if order.clock_step else {}),
         **({"count_by": mask(count_by)} if count_by else {}),
+        **order.system.describe_hypothesis(),
         "experiment_file": order.system.list_entries(),
         "sequential": order.until_decided is not None,
         "warnings": _warn_about_maintenance(order),

@@ -21,6 +21,7 @@ class SimulatedMonitor:
     down: str = "DOWN"  # the observer's patterns
     up: str = "UP"
     repeats_down: bool = False  # it logs DOWN at every failed poll from the threshold on
+    reports_when_over: bool = False  # it logs DOWN and UP together, once the fault has ended
     ignores: tuple[int, ...] = ()  # the faults that it does not notice, from 1
     glitches: tuple[int, ...] = ()  # the recoveries after which it raises a false alarm, from 1
     unreadable: tuple[int, ...] = ()  # the faults during which its log cannot be read; 0: always
@@ -52,10 +53,14 @@ class SimulatedMonitor:
     def _poll(self, at):
         if self.is_broken and not self.get_early_end(at) and at >= self.broken_from and self.faults not in self.ignores:
             self.failures += 1
+            if self.reports_when_over:
+                return
             if self.failures == self.threshold or (self.repeats_down and self.failures > self.threshold):
                 self.log.append("DOWN")
                 self.says_down = True
             return
+        if self.reports_when_over and self.failures:
+            self.log += ["DOWN", "UP"]
         self.failures = 0
         if self.says_down:
             self.says_down = False

@@ -36,6 +36,24 @@ repeat = partial(
 )
 
 
+def plan_watch(ctx: click.Context, wanted: Sequence[Requirement], monitor: Monitor | None) -> RepeatPlan:
+    """Return the plan for faults that the system makes itself. Raises UsageError."""
+    if ctx.params.get("repeat"):
+        raise click.UsageError(_("El sistema decide cuántos fallos produce: use --duration en vez de --repeat."))
+    limit = _find_time_limit([requirement for requirement in wanted if requirement.of_monitor], monitor)
+    return RepeatPlan(timeout=monitor.timeout if monitor else None, limit=limit)
+
+
+def _find_time_limit(of_monitor: Sequence[Requirement], monitor: Monitor | None) -> float | None:
+    """Return the longest time that a requirement allows. Raises UsageError if the monitor's timeout is shorter."""
+    timeout = monitor.timeout if monitor else None
+    if timeout and any(item.subject == DETECTION and item.value > timeout * 1e6 for item in of_monitor):
+        message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
+                    timeout=format_duration(timeout * 1e6))  # fmt: skip
+        raise click.UsageError(message)
+    return max((item.value / 1e6 for item in of_monitor if item.kind is MetricKind.TIME), default=None)
+
+
 def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: System | None) -> RepeatPlan | None:
     """Return the plan of the repetitions; None if the fault is injected once. Raises UsageError.
 
@@ -66,13 +84,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
             needed=count(needed),
         )
         echo(warning, err=True)
-    limits = [requirement.value / 1e6 for requirement in of_monitor if requirement.kind is MetricKind.TIME]
-    if monitor.timeout and any(
-        requirement.subject == DETECTION and requirement.value > monitor.timeout * 1e6 for requirement in of_monitor
-    ):
-        message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
-                    timeout=format_duration(monitor.timeout * 1e6))  # fmt: skip
-        raise click.UsageError(message)
+    limit = _find_time_limit(of_monitor, monitor)
     healthy = max(
         (compute_healthy_time_needed(requirement) for requirement in of_monitor if requirement.kind is MetricKind.RATE),
         default=0.0,
@@ -91,7 +103,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         seed=ctx.params["seed"],
         period=monitor.period,
         timeout=monitor.timeout,
-        limit=max(limits, default=None),
+        limit=limit,
         healthy=healthy,
         stops_early=not explicit_times,
         reads_incidents=reads_incidents,

@@ -15,7 +15,7 @@ from comun.i18n.language import N_, _
 from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
-from experimento.cli.options.detection import plan_repeat
+from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
 from experimento.faults.detection import choose_timing
@@ -26,7 +26,8 @@ from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.runs.models import FileEntry
 from experimento.stats.formatting import format_duration
-from experimento.stats.requirements import Requirement
+from experimento.stats.requirements import RECOVERY_DETECTION, Requirement
+from experimento.system.file.schema import NEEDS_REQUESTS
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
@@ -46,6 +47,7 @@ _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite
 _MOST_SECONDS = 86_400
 _MOST_REQUESTS = 10**6
 _OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
+_OF_REQUESTS = ("rate", "threads", "requests", "pause", "lockstep", "arrivals", "connections", "maintenance", "outage")
 _PASSED_ON = ("seed", "timeout", "settle")
 _TOO_FEW = N_("Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.")
 _TOO_FEW_MASKED = N_(
@@ -65,18 +67,19 @@ def plan_load(
     values = dict(ctx.params)
     arrival_option = load_options.choose_arrival_option(ctx, times_threads=True)
     required = parse_requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
-    if repeat := plan_repeat(ctx, required, system):
+    if repeat := _plan_detection(ctx, faults, required, system):
         faults = _select_repeatable(faults, arrival_option, stock=stock)
-        if not required:
-            values["texts"] = _OF_REPEATED
-            required = parse_requirements(_OF_REPEATED, with_fault=True)
+        values["texts"] = values["texts"] or _OF_REPEATED
+        required = required or parse_requirements(_OF_REPEATED, with_fault=True)
     if required or repeat or values["maintenance"]:  # explicit requirements or windows disable the built-in exemptions
         faults = [replace(fault, excuse="") for fault in faults]
     faults = [replace(fault, recovers=values.get("recovers") or fault.recovers) for fault in faults]
+    if system and not system.has_load:
+        return _plan_without_load(ctx, faults, required, repeat)
     values["pause"] = _choose_pause(values["pause"], system, stock=stock)
     interval = max(values["pause"], _ANSWER)
     length = "duration" if arrival_option else "requests"
-    seconds = _choose_seconds(ctx, arrival_option, length)
+    seconds = _choose_seconds(ctx, arrival_option, length) or _choose_watch_seconds(ctx, faults)
 
     def build_model(time: float) -> ClosedModel | OpenModel:
         requests = max(1, round(time / interval))
@@ -121,6 +124,7 @@ def plan_load(
     load = FaultLoad(
         values["threads"], values["pause"], seconds, options, pace, repeat, baseline, values.get("recovers"),
         monitor_entries=() if system else _list_monitor_entries(values.get("described")),
+        hypothesis=values["described"].describe_hypothesis() if values.get("described") else {},
     )  # fmt: skip
     if not repeat:
         counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
@@ -131,6 +135,51 @@ def plan_load(
             round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]), _TOO_FEW_MASKED
         )
     return list(faults), load
+
+
+def _plan_detection(
+    ctx: click.Context, faults: Sequence[Fault], required: Sequence[Requirement], system: System | None
+) -> RepeatPlan | None:
+    """Return how the monitor is watched; None for a single injection. Raises UsageError for what cannot be judged."""
+    own_faults = [fault for fault in faults if fault.is_own]
+    for requirement in required:
+        needs_end = requirement.of_masking or requirement.of_outage or requirement.subject == RECOVERY_DETECTION
+        if own_faults and needs_end:
+            message = N_(
+                "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice."
+            )
+            raise click.UsageError(_(message, requirement=requirement.text, name=own_faults[0].name))
+        if system and not system.has_load and not requirement.of_monitor:
+            raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
+    if not (system and own_faults):
+        return plan_repeat(ctx, required, system)
+    has_injections = any(not fault.is_own and fault.name != NOTHING for fault in faults)
+    repeat = plan_repeat(ctx, required, system) if has_injections else None
+    return repeat or plan_watch(ctx, required, system.tables.monitor)
+
+
+def _plan_without_load(
+    ctx: click.Context, faults: Sequence[Fault], required: Sequence[Requirement], repeat: RepeatPlan | None
+) -> tuple[list[Fault], FaultLoad]:
+    """Return the faults and the plan for a file without `[put]`. Raises UsageError."""
+    for option in load_options.select_typed_options(ctx, _OF_REQUESTS):
+        raise click.UsageError(_(NEEDS_REQUESTS, requirement=f"--{option}"))
+    load = FaultLoad(
+        seconds=_choose_watch_seconds(ctx, faults) or ctx.params["seconds"] or ctx.params["duration"] or 0.0,
+        repeat=repeat,
+        recovers=ctx.params.get("recovers"),
+        unloaded_requirements=tuple(requirement.text for requirement in required),
+    )
+    return [_set_hold_time(fault, required, None, repeat, 0) for fault in faults], load
+
+
+def _choose_watch_seconds(ctx: click.Context, faults: Sequence[Fault]) -> float | None:
+    """Return for how long a system's own faults are read; None if all are injected. Raises UsageError."""
+    if not any(fault.is_own for fault in faults):
+        return None
+    if seconds := ctx.params["seconds"] or ctx.params["duration"]:
+        return float(seconds)
+    raise click.UsageError(_("Diga cuánto tiempo se leen los fallos del sistema: --duration 2m, o duration en [load]."))
 
 
 def _list_monitor_entries(described: System | None) -> tuple[FileEntry, ...]:
@@ -186,6 +235,8 @@ def _set_hold_time(
 
     A fault that is undone at once can hide behind a cache or a retry, so it is held whenever requests are judged on it.
     """
+    if fault.is_own:
+        return fault
     if repeat and all(requirement.of_monitor for requirement in required):
         title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)
         return replace(fault, lasts=0, title=title)

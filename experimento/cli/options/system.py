@@ -24,7 +24,8 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     from experimento.system.reading import read_system  # noqa: PLC0415 declaring the option needs no pydantic or redis
     from experimento.system.suite import make_variable_lookup  # noqa: PLC0415
 
-    system = read_system(path, make_variable_lookup(Settings.load()))
+    is_for_faults = ctx.parent is not None and ctx.parent.info_name == "faults"
+    system = read_system(path, make_variable_lookup(Settings.load()), needs_load=not is_for_faults)
     ctx.default_map = {**(ctx.default_map or {}), **system.defaults()}
     return system
 

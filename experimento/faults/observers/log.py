@@ -41,6 +41,12 @@ class StatePatterns:
         return Reading(ReportedState.OTHER, excerpt)
 
 
+class UnfinishedLine(str):
+    """A line without its ending. If it grows, it is returned again."""
+
+    __slots__ = ()
+
+
 class LogDecoder:
     """Split a growing byte stream into lines, in the encodings of `text_reader`."""
 
@@ -73,12 +79,16 @@ class LogDecoder:
         if lines:
             lines = lines[lines[0] == self._returned :]
             self._returned = ""
-        if is_idle and self._rest != self._returned:
+        ends_unfinished = is_idle and self._rest != self._returned
+        if ends_unfinished:
             lines.append(self._rest)
             self._returned = self._rest
         if self._is_narrow:
             lines = [decode_line(line.encode("latin-1")) for line in lines]
-        return [text for line in lines if (text := _NOISE.sub("", line)[:_LONGEST]).strip()]
+        lines = [_NOISE.sub("", line)[:_LONGEST] for line in lines]
+        if ends_unfinished:
+            lines[-1] = UnfinishedLine(lines[-1])
+        return [line for line in lines if line.strip()]
 
 
 class _OpenLog:

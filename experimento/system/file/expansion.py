@@ -61,6 +61,6 @@ _ESCAPES: Mapping[tuple[str, ...], Escape] = {
     **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _escape_for_regex),
     **{("witness", key): escape_for_url for key in ("url", "database", "redis", "result_backend")},
     **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _escape_for_sql),
-    **dict.fromkeys((("process", "command"), ("witness", "line")), _escape_for_regex),
+    **dict.fromkeys((("process", "command"), ("witness", "line"), ("fault", "line")), _escape_for_regex),
     **{("request", "id", key): _escape_for_regex for key in ("text", "like")},
 }

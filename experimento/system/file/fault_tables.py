@@ -23,17 +23,26 @@ _ONLY_FOR = {  # key of `[monitor]` → the sources that use it
 
 
 class CommandFault(Table):
-    """A fault that one shell command injects and another undoes."""
+    """A fault that one shell command injects and another undoes, or one that the system makes and logs itself."""
 
     name: str
-    inject: Command
+    inject: Command = ""
     """Shell command that breaks the component, such as `docker compose kill payments`."""
-    undo: Command
+    undo: Command = ""
     """Shell command that repairs it and exits, such as `docker compose start payments`."""
+    log: str = ""
+    """Instead of `inject` and `undo`: the file in which the system logs its own faults."""
+    command: Command = ""
+    """Instead of `log`: a shell command that keeps printing it."""
+    line: Expression = ""
+    """Regular expression for the line of a fault. A group `id`, here and in `down`, pairs it with its alarm."""
     component: str = ""
     """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
     lasts: PositiveTime = 5.0
-    """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default."""
+    """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default.
+
+    With `line`: lines closer than this are one fault. By default each is one.
+    """
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`."""
     confirm_url: ComponentAddress = ""
@@ -45,12 +54,29 @@ class CommandFault(Table):
     def _is_complete(self) -> Self:
         if not NAME.fullmatch(self.name):
             raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
+        if self.log or self.command or self.line:
+            self._check_log()
+            return self
         for key in ("inject", "undo"):
+            if key not in self.model_fields_set:
+                raise ValueError(
+                    _("falta «{key}»: un fallo lleva inject y undo, o bien line con log o command", key=key)
+                )
             if not getattr(self, key):
                 raise ValueError(_("«{key}» no puede estar vacío", key=key))
         if self.confirm_key:
             self._one_of(*_CONFIRM_KEYS)
         return self
+
+    def _check_log(self) -> None:
+        for key in ("inject", "undo", "recovers", *_CONFIRM_KEYS):
+            if key in self.model_fields_set:
+                raise ValueError(_("«{key}» es de un fallo inyectado, y no va con log, command ni line", key=key))
+        self._one_of("log", "command")
+        if not self.line:
+            raise ValueError(_("«{one}» necesita «{other}»", one="log" if self.log else "command", other="line"))
+        if re.search(self.line, ""):
+            raise ValueError(_("«{key}» coincide hasta con una línea vacía", key="line"))
 
     @property
     def confirm_key(self) -> str:
@@ -87,7 +113,10 @@ class Monitor(Table):
     period: PositiveTime | None = None
     """The monitor's polling period. Each fault follows a random wait of up to one period."""
     timeout: PositiveTime | None = None
-    """Time after which an unreported fault is a miss. Default: twice the required detection time, at least 10 s."""
+    """Time after which an unreported fault is a miss. Default: twice the required detection time, at least 10 s.
+
+    For a system's own faults without ids: half the median gap between them, or the required time if that is longer.
+    """
     poll: Annotated[PositiveTime, Field(le=60)] | None = None
     """Interval between two readings of the monitor. Default: 10 ms for a log, 50 ms otherwise."""
     repeat: Annotated[Count, Field(ge=1, le=MOST_REPETITIONS)] | None = None

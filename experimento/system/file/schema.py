@@ -11,12 +11,12 @@ from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import AfterValidator, Field, ValidationInfo, field_validator, model_validator
+from pydantic import AfterValidator, ConfigDict, Field, ValidationInfo, field_validator, model_validator
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import EVERY_TIME, Fault
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
 from experimento.causes.catalogue import DIAGNOSES
@@ -48,6 +48,7 @@ MARK = "{id}"  # placeholder for the request id in requests and witness queries
 PREPARED = "prepared"  # the name of the placeholder for what `[put] prepare` prints
 ANY_CRASH = "*"  # in the `before` of an `[[accept]]` table
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
+NEEDS_REQUESTS = N_("{requirement} habla de peticiones, y el archivo no tiene [put] con que hacerlas")
 WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
 _ONLY_FOR = {  # key of a witness → the kinds that use it
     **dict.fromkeys(("headers", "token", "cookies", "insecure"), ("url",)),
@@ -532,11 +533,20 @@ class Require(Table):
     """Time within which a request must finish to count as served."""
 
 
+def _make_put_optional(schema: dict[str, Any]) -> None:
+    schema["required"].remove("put")
+    schema["anyOf"] = [{"required": ["put"]}, {"required": ["fault", "monitor"]}]
+
+
 class Experiment(Table):
     """One system under test."""
 
+    model_config = ConfigDict(json_schema_extra=_make_put_optional)
+
     version: Literal[1] = 1
     name: str
+    hypothesis: str = ""
+    """What the experiment is meant to show, in the author's words. The verdict speaks only of the requirements."""
     env_file: str = ""
     """File of `NAME=value` lines for the `${NAME}` variables that the environment does not set."""
     setup: tuple[Setup, ...] = ()
@@ -594,6 +604,8 @@ class Experiment(Table):
         faults = Counter(fault.name for fault in self.fault)
         if duplicate := next((name for name in faults if faults[name] > 1), None):
             yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
+        if self.monitor is None and any(fault.line for fault in self.fault):
+            yield _("«{one}» necesita «{other}»", one="fault.line", other="[monitor]")
         hops = Counter(hop.title for hop in self.hop)
         if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)
@@ -617,6 +629,23 @@ class Experiment(Table):
             for name in (name for name in names if name not in known):
                 yield _("ningún paso [[setup]] anterior captura «{name}»", name="{" + name + "}")
             known.update(captures)
+
+
+class UnloadedExperiment(Experiment):
+    """A system that gets no requests, so that only its monitor is judged."""
+
+    put: Put = Put.model_construct()
+
+    def _iter_errors(self) -> Iterator[str]:
+        if self.monitor is None:
+            yield _("falta [put]; sin peticiones solo se puede juzgar un [monitor]")
+        for table in ("setup", "request", "hop", "witness"):
+            if table in self.model_fields_set:
+                yield _("«{one}» necesita «{other}»", one=table, other="[put]")
+        yield from super()._iter_errors()
+        for text in self.require.that if "that" in self.require.model_fields_set else ():
+            if not requirements.parse_requirement(text).of_monitor:
+                yield _(NEEDS_REQUESTS, requirement=text)
 
 
 def derive_hop_name(task: str) -> str:

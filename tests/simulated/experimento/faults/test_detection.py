@@ -343,3 +343,13 @@ def test_the_report_gives_the_real_duration_of_a_fault_that_was_not_held():
     assert "no se pudo mantener" in rows["Sin observar"]
     assert "Fallos no detectados" not in rows
     assert "Duración real del fallo" not in list_rows(SimulatedMonitor(ignores=(2,)))
+
+
+@pytest.mark.parametrize("up", ["UP", ""])
+def test_alarms_that_follow_each_undo_are_said_to_be_late(up):
+    summary = summary_of(SimulatedMonitor(reports_when_over=True, up=up).observe(6), "misses==0", "false_alarms==0")
+
+    misses, false_alarms = summary["requirements"]
+    assert (misses["verdict"], misses["observed"], false_alarms["verdict"]) == ("not_met", 6, "met")
+    assert "en 6 de ellos la alarma llegó tarde" in misses["reason"]
+    assert "nada coincidió" not in formats.render(summary, "html")

@@ -1,0 +1,316 @@
+"""Pair the faults that a system logs with its monitor's alarms. Times are microseconds on the observer's clock.
+
+Only the arrival of a line is known. Whatever the run's two ends or a buffer may explain is neither a miss nor a false
+alarm.
+"""
+
+from bisect import bisect_right
+from collections import defaultdict, deque
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import pairwise
+from statistics import fmean, median
+from typing import NamedTuple
+
+import numpy as np
+
+from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
+
+SECOND = 1_000_000
+_LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long before its fault
+_LEAST_PATIENCE = 10 * SECOND  # an alarm after the timeout may still be a late answer
+_BLOCK_GAP = 20_000  # the most between two lines of one block
+_BLOCK_SILENCE = 250_000  # the least before a block
+_LUCK = 0.005  # pairs that random alarms would give more often than this prove nothing
+
+
+class Arrival(NamedTuple):
+    """A matching line. It was written no later than `at` and, unless it was buffered, after `after`."""
+
+    after: int
+    at: int
+    id: str = ""
+    is_in_bulk: bool = False  # it was read with a bufferful of text
+
+
+class Standing(Enum):
+    """What became of a fault or an alarm."""
+
+    ALONE = auto()  # a miss, or a false alarm
+    PAIRED = auto()
+    LATE = auto()  # its likely partner is further away than the timeout
+    UNSURE = auto()  # its partner may be in a buffer, or before the run
+    IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
+
+
+@dataclass(slots=True)
+class LogEvent:
+    """A fault or an alarm, of one line or several."""
+
+    line: Arrival  # the first
+    last_at: int
+    standing: Standing = Standing.ALONE
+    answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
+
+    @property
+    def at(self) -> int:
+        return self.line.at
+
+
+@dataclass(frozen=True, slots=True)
+class PairingRules:
+    """The period that counts, and what the experiment file says."""
+
+    start: int
+    end: int
+    until: int  # the logs were read up to this moment, so that the last faults could be answered
+    has_ids: bool = False
+    is_one_log: bool = False
+    timeout: int | None = None
+    lasts: int = 0
+    limit: int = 0  # the longest detection time that a requirement allows
+
+
+@dataclass(frozen=True, slots=True)
+class Pairing:
+    """The faults and alarms that count."""
+
+    faults: list[LogEvent]
+    alarms: list[LogEvent]
+    is_by_id: bool
+    is_buffered: bool
+    timeout: int
+    patience: int  # how long after a fault an alarm may still be its late answer
+    healthy: int  # time in which a false alarm would have been seen
+    chance: float  # that a fault which the monitor missed was paired all the same
+
+
+def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
+    """Pair the lines of both logs, each in order of arrival."""
+    faults = _merge_lines(fault_lines, rules.lasts, burst=SECOND)
+    # An id that keeps coming back names a component, and not one fault.
+    is_by_id = rules.has_ids and 2 * len({fault.line.id for fault in faults}) > len(faults)
+    if not is_by_id:
+        faults = _merge_lines(fault_lines, rules.lasts)
+    elif _arrive_in_blocks(faults):  # the lines of one fault may be in two blocks
+        faults = _merge_lines(fault_lines, rules.until - rules.start)
+    alarms = _merge_lines(alarm_lines, 0, burst=SECOND if is_by_id else 0)
+    timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
+    patience = max(_LEAST_PATIENCE, 2 * timeout)
+    buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
+
+    if is_by_id:
+        _pair_by_id(faults, alarms, None if buffered_logs else rules.timeout)
+        timeout = rules.timeout or patience
+    elif not buffered_logs:
+        _pair_by_arrival(faults, alarms, timeout, Standing.PAIRED)
+        _ignore_repeated_alarms(faults, alarms, timeout, rules.lasts)
+        _pair_by_arrival(faults, alarms, patience, Standing.LATE)
+        if rules.timeout is None and _may_be_merely_slow(faults, alarms, patience, rules.end):
+            _mark_alone([*faults, *alarms], Standing.LATE)
+
+    start, end = rules.start, rules.end
+    if not buffered_logs:
+        start = _trim_ends(faults, alarms, rules, 0 if is_by_id else timeout)
+    elif not is_by_id:
+        _mark_alone([*faults, *alarms], Standing.UNSURE)
+    for events in buffered_logs:
+        _allow_for_buffer(events, alarms if events is faults else faults, rules)
+        end = min(end, events[-1].at)
+
+    faults = _select_counted(faults, rules.end)
+    if is_by_id:
+        alarms = _select_counted(alarms, rules.end)
+        chance = _estimate_chance_by_id(alarms)
+        healthy = end - start
+    else:
+        chance = _estimate_chance_by_arrival(faults, alarms, timeout, rules)
+        alarms = _select_counted(alarms, rules.end)
+        waits = [(fault.at, fault.answer.at if fault.answer else fault.last_at + timeout) for fault in faults]
+        healthy = end - start - _measure_union(waits, start, end)
+    return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance)
+
+
+def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[LogEvent]:
+    """Join the lines of one id that are closer than `lasts` to the previous one, or than `burst` to the first."""
+    events = []
+    latest: dict[str, LogEvent] = {}
+    for line in lines:
+        event = latest.get(line.id)
+        if event and (line.at - event.last_at < lasts or line.at - event.at < burst):
+            event.last_at = line.at
+        else:
+            latest[line.id] = LogEvent(line, line.at)
+            events.append(latest[line.id])
+    return events
+
+
+def _halve_median_gap(faults: Sequence[LogEvent]) -> int:
+    gaps = [later.at - earlier.at for earlier, later in pairwise(faults)]
+    return max(_LEAD, round(median(gaps) / 2)) if gaps else _LEAST_PATIENCE
+
+
+def _arrive_in_blocks(events: Sequence[LogEvent]) -> bool:
+    """Return whether over a third came after a silence, and together with another or with a bufferful of text."""
+    groups: list[list[LogEvent]] = []
+    for event in events:
+        if not groups or event.at - groups[-1][-1].at > _BLOCK_GAP:
+            groups.append([])
+        groups[-1].append(event)
+    after_silence = groups[:1]
+    after_silence += [group for earlier, group in pairwise(groups) if group[0].at - earlier[-1].at >= _BLOCK_SILENCE]
+    together = sum(len(group) for group in after_silence if len(group) > 1)
+    in_bulk = sum(event.line.is_in_bulk for group in after_silence for event in group)
+    return 3 * in_bulk > len(events) or (together > 2 and 3 * together > len(events))
+
+
+def _link(fault: LogEvent, alarm: LogEvent, standing: Standing) -> None:
+    fault.answer = alarm.line
+    fault.standing = alarm.standing = standing
+
+
+def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]]:
+    groups = defaultdict[str, deque[LogEvent]](deque)
+    for event in events:
+        groups[event.line.id].append(event)
+    return groups
+
+
+def _pair_by_id(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int | None) -> None:
+    """Give each alarm to the nearest fault with its id. Ids recur if the system restarts."""
+    faults_by_id = _group_by_id(faults)
+    for alarm in alarms:
+        if not (candidates := faults_by_id[alarm.line.id]):
+            continue
+        _distance, position = min((abs(alarm.at - fault.at), index) for index, fault in enumerate(candidates))
+        fault = candidates[position]
+        if fault.answer:
+            alarm.standing = Standing.IGNORED
+        else:
+            is_late = timeout is not None and alarm.line.after > fault.last_at + timeout
+            _link(fault, alarm, Standing.LATE if is_late else Standing.PAIRED)
+
+
+def _pair_by_arrival(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], window: int, standing: Standing) -> None:
+    """Give each free alarm to the oldest fault that still waits for one. No other order makes more pairs."""
+    waiting_by_id = _group_by_id(_select(faults, Standing.ALONE))
+    for alarm in _select(alarms, Standing.ALONE):
+        waiting = waiting_by_id[alarm.line.id]
+        while waiting and waiting[0].last_at + window < alarm.line.after:
+            waiting.popleft()
+        if waiting and waiting[0].line.after - _LEAD <= alarm.at:
+            _link(waiting.popleft(), alarm, standing)
+
+
+def _may_be_merely_slow(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], patience: int, end: int) -> bool:
+    """Return whether a longer timeout would answer half the misses. A short one gives slow alarms to later faults."""
+    retried = [LogEvent(fault.line, fault.last_at) for fault in faults]
+    _pair_by_arrival(retried, [LogEvent(alarm.line, alarm.last_at) for alarm in alarms], patience, Standing.PAIRED)
+    misses, remaining = (len(_select(_select_counted(events, end), Standing.ALONE)) for events in (faults, retried))
+    return misses > 0 and 2 * remaining <= misses
+
+
+def _ignore_repeated_alarms(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int, lasts: int) -> None:
+    """A monitor may report a fault that lasts, or each of its lines, more than once."""
+    starts = [fault.at for fault in faults]
+    for alarm in _select(alarms, Standing.ALONE) if lasts else ():
+        begun = bisect_right(starts, alarm.at)
+        for fault in faults[max(0, begun - 2) : begun]:  # the next fault may have begun meanwhile
+            window = max(lasts, timeout) if fault.last_at > fault.at else lasts
+            if fault.answer and alarm.at <= fault.last_at + window:
+                alarm.standing = Standing.IGNORED
+
+
+def _trim_ends(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> int:
+    """Ignore what may have its partner outside the run. Return the moment from which an alarm can be false."""
+    lags = np.array([0, *(fault.answer.at - fault.last_at for fault in faults if fault.answer)], float)
+    lag = 2 * (round(pick_nearest_rank(lags, 0.95)) + _LEAD)
+    lead = 2 * round(pick_nearest_rank(-lags, 0.95)) + _LEAD
+    _mark_alone(
+        (alarm for alarm in alarms if not rules.start + lag <= alarm.at <= rules.until - lead), Standing.IGNORED
+    )
+    # The alarm of an earlier fault can take the first fault of the run, and leave that one's alarm alone.
+    _mark_alone((alarm for alarm in alarms if alarm.at < rules.start + 2 * timeout), Standing.UNSURE)
+    _mark_alone((fault for fault in faults if fault.at < rules.start + lead), Standing.IGNORED)
+    _mark_alone((fault for fault in faults if fault.last_at + max(lag, timeout) > rules.until), Standing.IGNORED)
+    return rules.start + lag
+
+
+def _allow_for_buffer(buffered: Sequence[LogEvent], others: Sequence[LogEvent], rules: PairingRules) -> None:
+    """A log's first block begins before the run, and the partners of the other log's last lines are still unwritten."""
+    flushes = [rules.start, *(event.at for event in buffered)]
+    opening_end = next((flush for flush in flushes if flush > rules.start + _LEAST_PATIENCE), flushes[-1])
+    _excuse_until_pair([event for event in buffered if event.at < opening_end + _BLOCK_SILENCE], Standing.IGNORED)
+    _excuse_until_pair([event for event in others if event.at < rules.start + _LEAST_PATIENCE], Standing.IGNORED)
+
+    longest_wait = max(later - earlier for earlier, later in pairwise(flushes))
+    pending = [event for event in others if event.at > flushes[-1] - _LEAST_PATIENCE]
+    unanswered = _take_until_pair(pending[::-1])
+    # A log that is overdue may have stopped. One log for both is in order, so it owes only the last few partners.
+    may_have_stopped = rules.until - flushes[-1] > 2 * longest_wait or (rules.is_one_log and len(unanswered) > 3)
+    _excuse_until_pair(pending[::-1], Standing.UNSURE if may_have_stopped else Standing.IGNORED)
+
+
+def _excuse_until_pair(events: Sequence[LogEvent], standing: Standing) -> None:
+    """Excuse the events before the first pair. Those next to it are in doubt, since lines can overtake each other."""
+    unpaired = _take_until_pair(events)
+    _mark_alone(unpaired, standing)
+    if rest := events[len(unpaired) :]:
+        _mark_alone((event for event in rest if abs(event.at - rest[0].at) < SECOND), Standing.UNSURE)
+
+
+def _take_until_pair(events: Sequence[LogEvent]) -> Sequence[LogEvent]:
+    first_pair = next((index for index, event in enumerate(events) if event.standing is Standing.PAIRED), len(events))
+    return events[:first_pair]
+
+
+def _estimate_chance_by_id(alarms: Sequence[LogEvent]) -> float:
+    """A voter that blames every request names every wrong one too. Trust none if a third of its alarms are false."""
+    return float(3 * len(_select(alarms, Standing.ALONE)) >= len(alarms) > 0)
+
+
+def _estimate_chance_by_arrival(
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int, rules: PairingRules
+) -> float:
+    """Return the chance that a stray alarm falls within a fault's timeout; 1 if luck explains all the pairs."""
+    lags = [fault.answer.at - fault.last_at for fault in _select(faults, Standing.PAIRED) if fault.answer]
+    if not lags:
+        return 0.0
+    # How often would faults at random moments be followed by an alarm as closely as these were?
+    duration = max(1, rules.end - rules.start)
+    reach = max(0, *lags) + round(fmean(fault.last_at - fault.at for fault in faults))
+    covered = _measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in alarms], rules.start, rules.end)
+    if binomial_p_value(len(faults) - len(lags), len(faults), 1 - covered / duration) > _LUCK:
+        return 1.0
+
+    # A system that works in ticks has one chance of an alarm per tick, however short the timeout is.
+    tick = min((later.at - earlier.at for earlier, later in pairwise(alarms)), default=0)
+    window = max(timeout, tick)
+    windows = [(fault.at, fault.last_at + window) for fault in faults]
+    free_time = duration - _measure_union(windows, rules.start, rules.end)
+    strays = sum(alarm.standing is not Standing.PAIRED for alarm in _select_counted(alarms, rules.end))
+    return min(1.0, strays * window / max(window, free_time))
+
+
+def _measure_union(spans: Iterable[tuple[int, int]], start: int, end: int) -> int:
+    """Return the time between `start` and `end` that the spans cover."""
+    covered = 0
+    for first, last in sorted(spans):
+        covered += max(0, min(last, end) - max(first, start))
+        start = max(start, last)
+    return covered
+
+
+def _select(events: Iterable[LogEvent], standing: Standing) -> list[LogEvent]:
+    return [event for event in events if event.standing is standing]
+
+
+def _select_counted(events: Iterable[LogEvent], end: int) -> list[LogEvent]:
+    return [event for event in events if event.standing is not Standing.IGNORED and event.at <= end]
+
+
+def _mark_alone(events: Iterable[LogEvent], standing: Standing) -> None:
+    """Give this standing to the events that have no other."""
+    for event in _select(events, Standing.ALONE):
+        event.standing = standing

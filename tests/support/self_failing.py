@@ -1,0 +1,186 @@
+"""Draws systems that make and log their own faults, and watches them through real files on a simulated clock.
+
+A system keeps its own record of what happened. Its logs are untidy, and it runs before and after the experiment.
+"""
+
+import random
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from comun.config.settings import Settings
+from experimento.faults.experiment import RepeatPlan
+from experimento.faults.own_faults import Recorder, open_logs
+from experimento.faults.target import FaultScope
+from experimento.judgement.summary import summarize
+from experimento.runs.run_folder import Run
+from experimento.stats.requirements import parse_requirement
+from tests.support.made_run import START
+
+SECOND = 1_000_000
+POLL = 10_000
+BEFORE = 30.0  # seconds that the system runs before the experiment, and after it
+
+
+@dataclass
+class SelfFailing:
+    """A voter, whose lines have ids, or a heartbeat, whose lines have none. Times are seconds."""
+
+    has_ids: bool
+    tick: float  # between two requests, or two heartbeats
+    fails: float  # the share of ticks with a fault
+    lag: float  # from a fault to its alarm; negative if the alarm is written first
+    seconds: float
+    misses: float = 0.0  # the share of faults without an alarm
+    cries: float = 0.0  # the share of healthy ticks with an alarm
+    dies_at: float | None = None  # the monitor writes nothing from then on
+    lines: int = 1  # of each fault
+    buffers: tuple[str, ...] = ()  # the logs that are written in blocks of 4,096 bytes
+    is_one_log: bool = False
+    has_earlier_run: bool = False  # its lines are still there, and its ids also began at 1
+    is_emptied: bool = False  # the logs are emptied in the middle of the experiment
+    encoding: str = "utf-8"
+    ending: str = "\n"
+    has_colours: bool = False
+    keys: str = ""  # more keys of [monitor]
+    seed: int = 0
+    # The system's own record of the experiment.
+    lags: list[float | None] = field(default_factory=list)  # of each fault; None for a miss
+    false_alarms: int = 0
+
+    @property
+    def missed(self):
+        return self.lags.count(None)
+
+    def write_file(self, folder: Path) -> Path:
+        number = r"(?P<id>\d+)" if self.has_ids else r"\d+"
+        # A heartbeat's consecutive silences get one alarm.
+        lasts = 1.5 * self.tick if not self.has_ids else 0.01 if self.lines > 1 else None
+        text = f"""
+            name = "drawn"
+            [[fault]]
+            name = "own"
+            log = "faults.log"
+            line = '^falló {number}'
+            {f"lasts = {lasts}" if lasts else ""}
+            [monitor]
+            log = "{"faults" if self.is_one_log else "alarms"}.log"
+            down = '^alarma a {number}'
+            {self.keys}
+        """
+        (folder / "experiment.toml").write_text(text, encoding="utf-8")
+        return folder / "experiment.toml"
+
+    def _draw_lines(self):
+        """Yield the time, log and text of each line, and keep the record."""
+        draw = random.Random(self.seed)
+        ticks = round((self.seconds + 2 * BEFORE) / self.tick)
+        failing = [draw.random() < self.fails for _tick in range(ticks)] + [False]
+        silent_for = 0.0
+        for number in range(ticks):
+            at = (number + 0.37) * self.tick - BEFORE
+            is_counted = 0 <= at <= self.seconds
+            is_alive = self.dies_at is None or at < self.dies_at
+            lag = self.lag * draw.uniform(0.9, 1.1)
+            yield at, "faults", f"otro componente atendió {number}"
+            if is_alive:
+                yield at, "alarms", f"revisión {number} sin novedad, señor"
+            if failing[number]:
+                yield from [(at, "faults", f"falló {number} del motor")] * self.lines
+                if not self.has_ids and failing[number + 1]:
+                    silent_for += self.tick
+                    continue
+                is_alarmed = is_alive and draw.random() >= self.misses
+                self.lags += [silent_for + lag if is_alarmed else None] * is_counted
+                silent_for = 0.0
+            else:
+                is_alarmed = is_alive and draw.random() < self.cries
+                self.false_alarms += is_alarmed and is_counted
+            if is_alarmed:
+                yield at + lag, "alarms", f"alarma a {number} del motor"
+
+    def _list_writes(self):
+        """Return the time, file and bytes of each write. A buffer cuts lines anywhere."""
+        self.lags, self.false_alarms = [], 0
+        writes, pending = [], {"faults": b"", "alarms": b""}
+        for at, log, text in sorted(self._draw_lines(), key=lambda line: line[0]):
+            name = "faults" if self.is_one_log else log
+            line = f"\x1b[31m{text}\x1b[0m" if self.has_colours else text
+            pending[name] += (line + self.ending).encode(self.encoding)
+            size = 4_096 if name in self.buffers else len(pending[name])
+            if len(pending[name]) >= size:
+                writes.append((START + round(at * SECOND), f"{name}.log", pending[name][:size]))
+                pending[name] = pending[name][size:]
+        return writes
+
+    def observe(self, folder: Path, limit=None):
+        """Run the experiment, and return its observations."""
+        scope = FaultScope.of_file(Settings.load(), str(self.write_file(folder)))
+        writes = self._list_writes()
+        mark = "\ufeff".encode(self.encoding) if self.encoding.startswith("utf-16") else b""
+
+        def append(name, data):
+            with (folder / name).open("ab") as file:
+                file.write(data if file.tell() else mark + data)
+
+        for _at, name, data in writes if self.has_earlier_run else ():
+            append(name, data)
+        for _at, name, data in (write for write in writes if write[0] < START):
+            append(name, data)
+        now = START
+        end = START + round(self.seconds * SECOND)
+        until = end + 12 * SECOND
+        emptied_at = (START + end) // 2 if self.is_emptied else until
+        fault = scope.fault("own")
+        with open_logs(scope, fault, lambda: now) as logs:
+            logs.read_past(lambda: now)
+            plan = RepeatPlan(timeout=logs.monitor.timeout, limit=limit)
+            recorder = Recorder(logs, fault, plan)
+            for at, name, data in (write for write in writes if START <= write[0] < until):
+                if at > now:  # only the readings next to a write can show anything
+                    logs.poll()
+                    now = max(now, at // POLL * POLL)
+                    logs.poll()
+                    now += POLL
+                    if at > emptied_at:
+                        emptied_at = until
+                        for path in folder.glob("*.log"):
+                            path.write_bytes(b"")
+                append(name, data)
+            logs.poll()
+            return recorder.observe(START, end, until)[0]
+
+    def judge(self, folder: Path, *texts):
+        """Return the summary of an experiment with these requirements."""
+        requirements = [parse_requirement(text) for text in texts]
+        limit = max((item.value / SECOND for item in requirements if item.subject == "detection"), default=None)
+        plan = {"experiment": "drawn", "no_load": True, "hops": [], "evidence": False}
+        return summarize(Run("run", [], plan=plan, observations=self.observe(folder, limit)), requirements)
+
+
+def draw_system(seed: int, monitor: str) -> SelfFailing:
+    """Draw a system with some hundred faults, and a monitor that is "sound", "weak" or "random"."""
+    draw = random.Random(f"{seed} {monitor}")
+    has_ids = draw.random() < 0.5
+    tick = draw.choice([0.05, 0.2, 1.0] if has_ids else [0.5, 1.0, 2.0])
+    fails = draw.choice([0.1, 0.2, 0.3])
+    lag = draw.choice([-0.3, 0.02, 0.3, 2.0]) if has_ids else tick * draw.choice([0.05, 1.0])
+    system = SelfFailing(has_ids, tick, fails, lag, seconds=130 * tick / fails, seed=seed)
+    if monitor == "weak":
+        flaw = draw.choice(["misses", "cries", "both", "dies"])
+        system.misses = draw.uniform(0.25, 0.6) if flaw in ("misses", "both") else 0.0
+        system.cries = draw.uniform(0.02, 0.05) if flaw in ("cries", "both") else 0.0
+        system.dies_at = system.seconds / 2 if flaw == "dies" else None
+    elif monitor == "random":  # a fault makes an alarm no more likely
+        system.cries = draw.choice([0.1, 0.5, 0.9, 0.98, 1.0])
+        system.misses = 1 - system.cries
+    system.lines = draw.choice([1, 1, 9])
+    system.is_one_log = draw.random() < 0.25
+    system.buffers = draw.choice([(), (), (), (), ("faults",), ("alarms",), ("faults", "alarms")])
+    if system.is_one_log and system.buffers:
+        system.buffers = ("faults",)
+    system.has_earlier_run = not system.buffers and draw.random() < 0.4
+    system.is_emptied = not system.buffers and draw.random() < 0.2
+    system.encoding = draw.choice(["utf-8", "cp1252", "utf-16-le"])
+    system.ending = draw.choice(["\n", "\r\n"])
+    system.has_colours = draw.random() < 0.3
+    return system
