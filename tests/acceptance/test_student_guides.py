@@ -76,7 +76,7 @@ def test_the_panel_is_timed_on_a_dead_receptor(page: Page) -> None:
     if not page.is_written:
         page.replacements["callcenter-kill"] = "callcenter-kill --repeat 2 --duration 10s --threads 10"
     output = page.run("faults run", *([Exit.MET] if page.is_written else ANY_VERDICT))
-    output.keep(("^callcenter-kill:", "…$"), ("^  (met|cumple|no |inc)", "^$"), ("", "^$"), ("", "^$"))
+    output.keep("Tiempo de detección|Time to detect:", "^Veredicto|^Verdict")
     assert output.has("(0 de 2|0 of 72|0 de 72)")
     assert not output.has("Duración real|Real duration")
 
@@ -90,10 +90,17 @@ def test_a_monitor_is_timed_through_its_log(page: Page) -> None:
     page.run("cat ", until="replica-2 is UP")
     page.save("experiment.toml", "[monitor]")
     page.run("faults run", Exit.INCONCLUSIVE, *([] if page.is_written else [Exit.NOT_MET])).keep(
-        ("^  (no|incon)", None)
+        ("^Veredicto|^Verdict", "^$"), ("", "^$")
     )
     assert read_verdicts(page)["misses"] == "met"
     page.run("replicas.py stop")
+
+
+@pytest.mark.page("faults", sections=["Example: a system that fails by itself"])
+def test_a_voter_is_judged_on_the_faults_that_its_system_logs(page: Page) -> None:
+    page.save("voting.py", "import random")
+    page.save("voting.toml", "[monitor]")
+    page.run("faults run").keep(("^Veredicto|^Verdict", "^$"), ("", "^$"))
 
 
 @pytest.mark.page("faults", sections=["Example: your own monitor on the suite"])
@@ -105,7 +112,7 @@ def test_a_students_monitor_is_timed_on_a_fault_of_the_suite(page: Page) -> None
     page.start("experimento up", "Todo listo|Ready after").keep()
     assert "--here" in page.project.run("python -m experimento faults run logs-kill --experiment monitor.toml").stderr
     assert "✓ [monitor]" in page.project.run("python -m experimento check monitor.toml").stdout
-    page.run("faults run").keep(("^  (met|cumple)", "^$"), "^Veredicto|^Verdict")
+    page.run("faults run").keep("Tiempo de detección|Time to detect:", "^Veredicto|^Verdict")
     (path,) = page.project.folder.glob("runs/*/faults.json")
     detection = json.loads(path.read_text())["faults"][0]["detection"]
     assert (detection["source"], detection["failures"]["seen"]) == ("command", detection["planned"])
