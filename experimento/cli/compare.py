@@ -29,6 +29,7 @@ from experimento.comparison.judged import JudgedSides, judge_sides
 from experimento.comparison.page import render_page, shows_commands, summarize_page
 from experimento.comparison.repetition import MIN_RUNS
 from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
+from experimento.comparison.statements import find_inject_command
 from experimento.comparison.two_runs import Change, find_undecided
 from experimento.exits import Exit
 from experimento.faults.catalogue import build_suite_faults
@@ -39,7 +40,6 @@ from experimento.output.terminal import echo, make_painter, measure_width, short
 from experimento.reports import formats as report
 from experimento.reports.provenance import advise_reading_commands, advise_reading_edits
 from experimento.runs import records
-from experimento.runs.file_entries import read_entries
 from experimento.runs.run_folder import Run
 
 _LONGEST = 4_000  # maximum characters per message
@@ -232,9 +232,8 @@ def _describe_fault(comparison: RunComparison) -> str:
     """Return what a fault does: the command that the file gave, or the title of a built-in fault; "" if unknown."""
     plan = comparison.runs[-1].plan
     name = plan["fault"]["name"] if "fault" in plan else comparison.fault_name
-    for entry in read_entries(plan):
-        if (entry["key"], entry.get("item")) == ("fault.inject", name):
-            return entry["value"]
+    if command := find_inject_command(plan, name):
+        return command
     is_built_in = "fault" in plan or "experiment" not in plan
     fault = build_suite_faults([name.rpartition("-")[0]]).get(name) if name and is_built_in else None
     return fault.title if fault else ""

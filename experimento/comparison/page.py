@@ -17,12 +17,11 @@ from experimento.comparison.comparability import is_suite_tested
 from experimento.comparison.differences import Difference, list_used_entries
 from experimento.comparison.gains import Benefit, Gain, Obstacle, has_better_verdict, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
+from experimento.comparison.opening import Row, build_procedure, label_text, list_requirement_rows, list_usual_answers
 from experimento.comparison.statements import (
     count_requests,
-    describe_procedure,
     format_share,
     name_monitor,
-    spell_requirement,
     state_credit,
     state_figure,
     state_whole_share,
@@ -57,7 +56,13 @@ from experimento.output.document import (
 from experimento.reports import page
 from experimento.reports.detection import list_measured_rows
 from experimento.reports.plots import build_detection_plot
-from experimento.reports.provenance import build_edit_section, describe_tested, list_code_warnings, list_provenance_rows
+from experimento.reports.provenance import (
+    build_edit_section,
+    build_hypothesis,
+    describe_tested,
+    list_code_warnings,
+    list_provenance_rows,
+)
 from experimento.reports.run_report import EXIT_TONES
 from experimento.reports.timeline_plot import build_timelines, place_outages
 from experimento.reports.value_counts import tabulate_during_faults
@@ -78,7 +83,6 @@ _NARROW_MISS = N_("no es concluyente, porque un requisito falla por tan poco que
 _UNSEEN_RECOVERY = N_("no es concluyente, porque la carga terminó antes de que se viera la recuperación")
 _MOST_FILES = 12  # that are named
 _quote = partial(Untrusted, limit=1_000)
-Row = Sequence[Text]
 
 
 def render_page(
@@ -149,16 +153,13 @@ def _build_answer(tests: Sequence[JudgedSides], omission: str, title: str, *, is
     ]
     if omission:
         alarms.append(_quote(omission))
-    changes = [Paragraph([_label(_("Táctica"), title)] if title else []), _state_changes(tests)]
+    tactic = Paragraph([label_text(_("Táctica"), title)] if title else [])
+    changes = [*build_hypothesis(tests[0].after[-1].run.plan), tactic, _state_changes(tests)]
     if len(tests) == 1:
         blocks = [*changes, *_build_statement(tests[0]), Paragraph(alarms, Emphasis.ALARM), *_build_results(tests[0])]
     else:
         blocks = [*changes, Paragraph(alarms, Emphasis.ALARM), _build_overview(tests)]
     return Answer(choose_tone(tests, omission, is_test_declared=is_test_declared), _state_verdicts(tests), blocks)
-
-
-def _label(label: str, text: str) -> Text:
-    return [Styled(label, bold=True), ": ", _quote(text)]
 
 
 def _build_statement(test: JudgedSides) -> Document:
@@ -168,7 +169,7 @@ def _build_statement(test: JudgedSides) -> Document:
         figures = " ".join(state_figure(test, gain) for gain in gains)
         results.append([Styled(_quote(figures), bold=True), " ", credit])
     return [
-        Paragraph([_label(label, f"{text}.") for label, text in describe_procedure(test)]),
+        build_procedure(test.sides, test.fault_name, test.fault_title),
         Paragraph(results or [Styled(_explain_unmeasured(test), bold=True)]),
     ]
 
@@ -207,7 +208,7 @@ def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
         text += ". " + _("Sin comparar, porque no se anotó: {names}", names="; ".join(unrecorded))
     if uncompared := dict.fromkeys(name for differences in all_differences for name in differences.uncompared):
         text += ". " + _("Sin comparar: {names}", names="; ".join(uncompared))
-    return Paragraph([_label(_("Qué cambió"), f"{text}.")])
+    return Paragraph([label_text(_("Qué cambió"), f"{text}.")])
 
 
 def _list_some(names: Sequence[str]) -> str:
@@ -298,13 +299,16 @@ def _build_overview(tests: Sequence[JudgedSides]) -> Table:
     for test in tests:
         worst_runs = map(pick_worst_run, test.sides)
         verdicts = [Styled(Marked(EXIT_TONES[run.exit], run.verdict), bold=True) for run in worst_runs]
-        rows += [[Styled(_quote(test.fault_name), bold=True), *verdicts], *_list_requirement_rows(test)]
+        rows += [
+            [Styled(_quote(test.fault_name), bold=True), *verdicts],
+            *list_requirement_rows(test.requirements, test.sides),
+        ]
     return _tabulate(_("Fallo"), rows)
 
 
 def _build_results(test: JudgedSides) -> Document:
     """Return the main figure's chart, the requirements, and what limits them."""
-    rows = _list_requirement_rows(test)
+    rows = list_requirement_rows(test.requirements, test.sides)
     if test.has_load and test.has_comparable_wholes:
         rows.append(_build_share_row(test, "service"))
         rows += [_build_share_row(test, "reported")] if test.has_answers else []
@@ -320,31 +324,6 @@ def _build_results(test: JudgedSides) -> Document:
         Paragraph([*map(_quote, doubts)], Emphasis.WARNING),
         Paragraph([join(" ", _iter_limits(test))], Emphasis.NOTE),
     ]
-
-
-def _list_requirement_rows(test: JudgedSides) -> list[Row]:
-    return [
-        [
-            [_quote(spell_requirement(requirement)), " ", Styled(_quote(requirement.text), code=True)],
-            *(_format_requirement(requirement.text, side) for side in test.sides),
-        ]
-        for requirement in test.requirements
-    ]
-
-
-def _format_requirement(text: str, side: Side) -> Text:
-    """Return each verdict with the values of the runs that got it, as in "✓ cumple · 99,9 %; 100 %"."""
-    values_by_verdict: dict[Verdict, list[str]] = {}
-    for judged in side:
-        if result := judged.results.get(text):
-            value = wording.format_observed(result)
-            if result not in judged.summary["requirements"]:
-                value = _("{result} (no se le exigió)", result=value)
-            values_by_verdict.setdefault(Verdict(result["verdict"]), []).append(value)
-    cells = [
-        Marked(Tone(verdict), f"{verdict.text} · {'; '.join(values)}") for verdict, values in values_by_verdict.items()
-    ]
-    return join(" ", cells) or "—"
 
 
 def _build_share_row(test: JudgedSides, subject: Literal["service", "reported"]) -> Row:
@@ -396,7 +375,7 @@ def _draw_detections(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
 
 def _iter_limits(test: JudgedSides) -> Iterator[Text]:
     """Yield what the difference in availability does and does not show."""
-    yield from map(_quote, _label_notes(test, _list_usual_answers))
+    yield from map(_quote, _label_notes(test, list_usual_answers))
     yield from map(_quote, _label_notes(test, _list_possible_rises))
     for figure in test.figures if test.has_comparable_wholes else ():
         if figure.rank is None and figure.change is not Change.UNKNOWN:
@@ -409,16 +388,6 @@ def _iter_limits(test: JudgedSides) -> Iterator[Text]:
         yield _("Hay una sola ejecución por lado. Para saber si el resultado se repite, compare tres o más por lado.")
     if any(judged.run.windows for judged in test.runs):
         yield _("Las cifras no cuentan las ventanas de mantenimiento; los gráficos sí las muestran.")
-
-
-def _list_usual_answers(judged: JudgedRun) -> list[str]:
-    """Say why `masked` exceeds the share of `Disponible`, as 9 % does 3 % for the same requests."""
-    shares = judged.summary.get("masked", {}).get("unavailable")
-    is_shown = any(result["subject"] == MASKED for result in judged.results.values())
-    if not (is_shown and shares and shares["usual"] and shares["during"]):
-        return []
-    sentence = N_("«masked» supera la cifra de «Disponible», porque descuenta el {usual} habitual de «No disponible»")
-    return [_(sentence, usual=percent(shares["usual"]))]
 
 
 def _list_possible_rises(judged: JudgedRun) -> list[str]:

@@ -21,6 +21,7 @@ from experimento.judgement.judging import flag_within_limit
 from experimento.reports.detection import describe_fault_source, describe_source
 from experimento.runs.file_entries import read_entries
 from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.models import RunPlan
 from experimento.stats import requirements
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags
@@ -78,23 +79,38 @@ def spell_requirement(requirement: Requirement) -> str:
     return _(sentence, counted=counted, limit=count(int(requirement.value)))
 
 
-def describe_procedure(test: JudgedSides) -> list[tuple[str, str]]:
-    """Return a label and a text each for the load, the fault and the monitor."""
-    rows = [(_("Carga"), _describe_sides(test, _describe_load))]
-    if test.has_faults:
-        name = f"«{test.fault_name}» ({test.fault_title})" if test.fault_title else f"«{test.fault_name}»"
-        injections = _describe_sides(test, _describe_injections)
-        rows.append((_("Fallo"), f"{name}; {injections}" if test.fault_name else injections))
-    elif all("own" in judged.summary.get("detection", ()) for judged in test.runs):
-        rows.append((_("Fallo"), _describe_sides(test, _describe_own_faults)))
-    if all(map(list_detections, test.sides)):
-        rows.append((_("Monitor"), _describe_sides(test, name_monitor)))
+def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str) -> list[tuple[str, str]]:
+    """Return a label and a text each for the load, the fault and the monitor: of one side, or before and after."""
+    runs = [judged for side in sides for judged in side]
+    rows = [(_("Carga"), _describe_sides(sides, _describe_load))]
+    if all(judged.run.plan.get("timed_by_witness") for judged in runs):
+        rows.append((_("Petición servida"), _describe_sides(sides, _describe_deadline)))
+    if all(judged.holds for judged in runs):
+        name = f"«{fault_name}» ({fault_title})" if fault_title else f"«{fault_name}»"
+        injections = _describe_sides(sides, _describe_injections)
+        rows.append((_("Fallo"), f"{name}; {injections}" if fault_name else injections))
+    elif all("own" in judged.summary.get("detection", ()) for judged in runs):
+        rows.append((_("Fallo"), _describe_sides(sides, _describe_own_faults)))
+    if all(map(list_detections, sides)):
+        rows.append((_("Monitor"), _describe_sides(sides, name_monitor)))
     return rows
 
 
-def _describe_sides(test: JudgedSides, describe: Callable[[Side], str]) -> str:
-    before, after = map(describe, test.sides)
+def find_inject_command(plan: RunPlan, fault_name: str) -> str:
+    """Return a fault's `inject`, masked; "" if the experiment file has none."""
+    entries = read_entries(plan)
+    return next(
+        (entry["value"] for entry in entries if (entry["key"], entry.get("item")) == ("fault.inject", fault_name)), ""
+    )
+
+
+def _describe_sides(sides: Sequence[Side], describe: Callable[[Side], str]) -> str:
+    before, after = describe(sides[0]), describe(sides[-1])
     return before if before == after else _("antes, {before}; después, {after}", before=before, after=after)
+
+
+def _describe_deadline(side: Side) -> str:
+    return _("aquella cuyo trabajo termina en menos de {time}", time=format_duration(side[-1].run.deadline * 1e6))
 
 
 def _describe_load(side: Side) -> str:
@@ -177,6 +193,28 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     else:
         sentence = N_("Durante el fallo, las peticiones servidas fueron {before} antes y {after} después.")
     return _(sentence, before=before, after=after)
+
+
+def state_results(judged: JudgedRun) -> list[str]:
+    """Return a sentence for each main figure of one run: what its monitor detected, and what its clients got."""
+    sentences = []
+    if list_detections([judged]):
+        sentences.append(_("El monitor {what}.", what=_describe_detection([judged])))
+    if not judged.is_measured:
+        return sentences
+    has_answers = bool(judged.summary["reported"])
+    good = judged.measures.served & judged.measures.available if has_answers else judged.measures.served
+    sample = good[select_exposed(judged)] if judged.holds else good
+    share = format_share(int(sample.sum()), len(sample))
+    what = _("las peticiones con «Disponible» a tiempo") if has_answers else _("las peticiones servidas")
+    sentence = (
+        N_("Durante el fallo, {what} fueron {share}.") if judged.holds else N_("En total, {what} fueron {share}.")
+    )
+    sentences.append(_(sentence, what=what, share=share))
+    outage = judged.summary.get("time_without_service")
+    if outage and not outage.get("unmeasured"):
+        sentences.append(_("Tiempo sin servicio para los clientes: {time}.", time=_describe_outages([judged])))
+    return sentences
 
 
 def state_whole_share(test: JudgedSides) -> str:

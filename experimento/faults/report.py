@@ -6,11 +6,16 @@ is "Met", and `verdict_text.py` says why. `report_json.py` writes `faults.json`.
 """
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import Status
 from experimento.causes import findings as finding_texts
+from experimento.comparison.judged import JudgedRun
+from experimento.comparison.opening import build_run_opening
+from experimento.comparison.sides import StoredFault
+from experimento.comparison.statements import find_inject_command
 from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import Phase
@@ -28,10 +33,12 @@ from experimento.faults.verdict_text import (
     list_checks,
     list_detection_lines,
     list_figure_lines,
+    list_reasons,
     name_verdict,
     pick_worst_exit,
     quote_whole,
 )
+from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import (
     explain_assumption,
@@ -59,7 +66,8 @@ from experimento.output.terminal import Paint, plain, render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot
-from experimento.reports.provenance import build_edit_section, build_tested_blocks
+from experimento.reports.provenance import build_edit_section, build_hypothesis, build_tested_blocks
+from experimento.reports.timeline_plot import place_outages
 from experimento.reports.value_counts import build_value_section
 from experimento.runs.edits import list_edits
 from experimento.runs.models import Provenance
@@ -74,9 +82,10 @@ _FIGURES = len(_SERVICE_COLUMNS + _REQUEST_COLUMNS)
 
 def build_document(fault_runs: Sequence[FaultRun], load: FaultLoad | None = None, rerun: str = "") -> Document:
     """Return the report: the answer, each fault's charts, the table of figures, and the intervals and method."""
+    is_single = len(fault_runs) == 1
     return [
-        build_answer(fault_runs, rerun=rerun),
-        *map(_build_fault_section, fault_runs),
+        _build_first_screen(fault_runs, rerun),
+        *(_build_fault_section(fault_run, is_single=is_single) for fault_run in fault_runs),
         Section(_("Tabla de fallos"), _build_tables(fault_runs), anchor="figures"),
         OnPage(_build_edits(fault_runs)),
         Section(_("Intervalos y método"), _build_method(fault_runs, load), anchor="method"),
@@ -95,6 +104,14 @@ def render_page(
 def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = None, rerun: str = "") -> str:
     """Return faults.md."""
     return markdown.render(build_document(all_played, load, rerun))
+
+
+def shows_commands(fault_runs: Sequence[FaultRun]) -> bool:
+    """Return whether the page quotes the command that injects a fault."""
+    return any(
+        fault_run.run and fault_run.was_injected and find_inject_command(fault_run.run.plan, fault_run.fault.name)
+        for fault_run in fault_runs
+    )
 
 
 def build_answer(
@@ -184,17 +201,67 @@ def _list_all_checks(fault_runs: Sequence[FaultRun], *, for_programs: bool) -> l
     return items
 
 
-def _build_fault_section(fault_run: FaultRun) -> Section:
-    """Return one fault's charts and figures, and the causes of any lost request."""
+def _build_first_screen(fault_runs: Sequence[FaultRun], rerun: str) -> Answer:
+    """Return the answer under the author's hypothesis. The page of a single fault shows that fault's opening."""
+    answer = build_answer(fault_runs, rerun=rerun)
+    plans = [fault_run.run.plan for fault_run in fault_runs if fault_run.run]
+    hypothesis = build_hypothesis(plans[0]) if plans else []
+    opening = _build_opening(fault_runs[0]) if len(fault_runs) == 1 else []
+    if not opening:
+        return replace(answer, blocks=[*hypothesis, *answer.blocks])
+    (fault_run,) = fault_runs
+    page_blocks = [
+        *opening,
+        Bullets(list_checks(fault_run, explains_met=True, has_requirements=False)),
+        Paragraph(_describe_early_undo(fault_runs), Emphasis.NOTE),
+        *build_tested_blocks(*list_provenances(fault_runs)),
+        _describe_request(fault_runs),
+        *([] if fault_run.exit is Exit.MET else build_next_step(fault_runs, "", rerun)),
+    ]
+    return replace(answer, blocks=[*hypothesis, OnPage(page_blocks, answer.blocks)])
+
+
+def _build_opening(fault_run: FaultRun) -> Document:
+    """Return what was done and what it showed, as the before-and-after page says it; nothing if the fault failed."""
+    run = fault_run.run
+    result = fault_run.result
+    if run is None or result is None or not fault_run.was_injected:
+        return []
+    summary = fault_run.summary
+    name = fault_run.fault.name
+    stored = StoredFault(fault=name, exit=fault_run.exit, injected=result.injected, undone=result.undone)
+    results = {item["text"]: item for item in summary["requirements"]}
+    judged = JudgedRun(run, stored, measure_run(run), summary, results)
+    title = find_inject_command(run.plan, name) or fault_run.fault.title
+    reasons = {text: list_reasons(item, summary) for text, item in results.items()}
+    return build_run_opening(judged, name, title, _draw_charts(fault_run)[:1], reasons)
+
+
+def _draw_charts(fault_run: FaultRun) -> Document:
+    """Return the times to detect, if the fault was repeated, and the requests, if it had a load."""
+    charts = []
+    if detection_plot := build_detection_plot(fault_run.summary):
+        charts.append(page.draw("plots.html", "detection_times", detection_plot))
+    if timeline := build_timeline(fault_run):
+        outages = place_outages(fault_run.summary, timeline)
+        charts.append(page.draw("plots.html", "fault_timeline", {**timeline, "outages": outages}))
+    return charts
+
+
+def _build_fault_section(fault_run: FaultRun, *, is_single: bool) -> Section:
+    """Return one fault's charts and figures, and the causes of any lost request.
+
+    A single fault has its opening, with the first chart, at the top of the page.
+    """
     summary = fault_run.summary
     link: Text = ""
     if fault_run.report:
         link = [" · ", Styled(_("Informe de la ejecución"), link=page.link_to(fault_run.report))]
     blocks: list[Block] = [Paragraph([[quote_whole(fault_run.fault.title), link]], Emphasis.NOTE)]
-    if detection_plot := build_detection_plot(summary):
-        blocks.append(page.draw("plots.html", "detection_times", detection_plot))
-    if timeline := build_timeline(fault_run):
-        blocks.append(page.draw("plots.html", "fault_timeline", timeline))
+    if not is_single:
+        blocks.append(OnPage(_build_opening(fault_run)))
+    has_opening = fault_run.was_injected
+    blocks += _draw_charts(fault_run)[1 if has_opening else 0 :]
     blocks.append(Facts([(title, quote_whole(text)) for title, text in list_measured_rows(summary)]))
     blocks += build_value_section(summary.get("count_by"))
     causes = finding_texts.list_finding_items(get_diagnoses(fault_run))

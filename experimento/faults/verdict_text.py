@@ -37,6 +37,7 @@ from experimento.output.document import (
     Document,
     Item,
     Paragraph,
+    Text,
     Tone,
     Untrusted,
 )
@@ -79,10 +80,13 @@ SHORTFALLS = {
 }
 
 
-def list_checks(fault_run: FaultRun, *, explains_met: bool, for_programs: bool = False) -> list[Item]:
+def list_checks(
+    fault_run: FaultRun, *, explains_met: bool, for_programs: bool = False, has_requirements: bool = True
+) -> list[Item]:
     """Return the lines that justify a fault's verdict, each with its ✓, ✕ or ≈.
 
     `explains_met` gives the met requirements a reason too. `for_programs` keeps the lines that scripts parse.
+    Without `has_requirements`, only the other lines are returned.
     """
     result = fault_run.result
     if result is None:
@@ -92,7 +96,7 @@ def list_checks(fault_run: FaultRun, *, explains_met: bool, for_programs: bool =
     if fault_run.exit is Exit.MET:  # re-sending a check hides a task that raised
         checks += _mark_unsure(summary.get("problems", ()))
     checks += _list_condition_checks(fault_run, result)
-    for requirement in summary.get("requirements", []):
+    for requirement in summary.get("requirements", []) if has_requirements else ():
         checks.append(
             _build_requirement_check(requirement, summary, explains_met=explains_met, for_programs=for_programs)
         )
@@ -178,11 +182,16 @@ def _build_requirement_check(
     """Return a line such as "✓ lost==0: met · observed: 0", with its reason below."""
     verdict = Verdict(item["verdict"])
     needs_reason = explains_met or verdict is not Verdict.MET
-    reason = explain_requirement(item, summary) if needs_reason else ""
-    sentences = [quote_whole(format_sentences(reason, list_quotations(summary)))] if reason else []
+    sentences = list_reasons(item, summary) if needs_reason else []
     if for_programs:  # scripts parse a line that ends with the verdict, so the value gets its own
         return Item(f"{item['text']}: {verdict.text}", [*sentences, describe_observed(item)], Tone(verdict))
     return Item(build_requirement_title(item), sentences, Tone(verdict))
+
+
+def list_reasons(item: RequirementResult, summary: Summary) -> list[Text]:
+    """Return why a requirement got its verdict, as whole sentences; nothing if it has no reason."""
+    reason = explain_requirement(item, summary)
+    return [quote_whole(format_sentences(reason, list_quotations(summary)))] if reason else []
 
 
 def explain_requirement(item: RequirementResult, summary: Summary) -> str:

@@ -41,6 +41,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("independent_tasks", "timed_by_witness", "buffered_witnesses"),
     "no_load",
     "system_options",
+    "hypothesis",
     "replaced_receptors",
     "surplus_checks",
     *("connection_mode", "is_connection_mode_chosen"),

@@ -11,7 +11,7 @@ from experimento.judgement.models import RunInfo
 from experimento.judgement.wording import format_setting
 from experimento.output.document import Block, Code, Document, Emphasis, OnPage, Paragraph, Section, Styled, Untrusted
 from experimento.runs.edits import clean_edit, has_code_beside_roles, list_edits
-from experimento.runs.models import ClockInfo, Machine, Provenance
+from experimento.runs.models import ClockInfo, Machine, Provenance, RunPlan
 
 UNKNOWN = N_("no se sabe: la ejecución es de una versión anterior, o no lo anotó quien puso la carga")
 MODELS = {"closed": N_("modelo cerrado"), "open": N_("modelo abierto"), "locust": N_("modelo de Locust")}
@@ -41,6 +41,17 @@ _LOAD: dict[str, Callable[[Any], str]] = {
 def describe_tested(made_with: Provenance) -> list[str]:
     """Return short lines with the edited files, the services and the changed settings. They hold untrusted text."""
     return [*_list_changes(made_with), *list_code_warnings(made_with)]
+
+
+def build_hypothesis(plan: RunPlan) -> Document:
+    """Return the author's hypothesis, if the experiment file has one. No verdict judges that text."""
+    if not (hypothesis := plan.get("hypothesis")):
+        return []
+    quoted = Untrusted(hypothesis, limit=1_000)
+    return [
+        Paragraph([[Styled(_("Hipótesis, según su autor"), bold=True), ": «", quoted, "»"]]),
+        Paragraph([_("El veredicto juzga solo los requisitos de abajo.")], Emphasis.NOTE),
+    ]
 
 
 def build_tested_blocks(*provenances: Provenance) -> Document:

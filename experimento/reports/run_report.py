@@ -44,6 +44,7 @@ from experimento.reports import advice, run_page
 from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
 from experimento.reports.provenance import (
     build_edit_section,
+    build_hypothesis,
     build_tested_blocks,
     list_code_warnings,
     list_provenance_rows,
@@ -122,6 +123,7 @@ def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
     content: Document = [
         OnPage(
             [
+                *build_hypothesis(summary["run"]["plan"]),
                 Paragraph([run_page.describe_load(summary)], Emphasis.NOTE),
                 Paragraph(_list_alarms(summary), Emphasis.ALARM),
             ]
