@@ -256,6 +256,22 @@ def test_the_page_has_a_picture_of_each_fault_and_escapes_what_others_wrote() ->
     assert pick_worst_exit([good]) is Exit.MET
 
 
+def test_the_first_screen_of_one_fault_has_the_hypothesis_the_procedure_the_chart_and_the_requirement() -> None:
+    made = run_of([record(at, user) for at, user in every_quarter()])
+    made.plan["hypothesis"] = "Nadie nota <la caída>"
+    fault = FAULTS["platform-kill"]
+    result = judged(made)[0]
+
+    page = table.render_page([FaultRun(fault, made, result)], FaultLoad(), "")
+
+    first_screen = page.partition("<h1")[2].partition("<h2")[0]
+    requirement = result.summary["requirements"][0]["text"].replace(">", "&gt;")
+    parts = ["Nadie nota &lt;la caída&gt;", "juzga solo los requisitos", "Carga", "<svg", "Por qué", requirement]
+    positions = [first_screen.index(part) for part in parts]
+    assert positions == sorted(positions)
+    assert page.count("<svg") == 1
+
+
 def test_faults_that_need_the_suite_are_not_offered_for_other_systems() -> None:
     of_any = {fault.name for fault in FAULTS.values() if fault.of_any}
     assert {"platform-kill", "broker-refuse", NOTHING} <= of_any
