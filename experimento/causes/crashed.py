@@ -31,6 +31,15 @@ PREPARE_WORK = Advice(
     ),
     N_("`prepare` deja datos nuevos en cada ensayo."),
 )
+CHECK_PREPARED_WORK = Advice(
+    "check_prepared_work",
+    N_(
+        "Compruebe que la tarea encuentra lo que crea `[put] prepare`. Una tarea periódica necesita datos con la "
+        "antigüedad justa (docs/es/your-own-system.md). Si la tarea solo debe leer, como un informe, acepte este "
+        "hallazgo con `accept`."
+    ),
+    PREPARE_WORK.price,
+)
 
 UNCOUNTED_REPEAT = Cause(
     "uncounted_repeat",
@@ -57,7 +66,7 @@ ONLY_READS = Cause(
     "only_reads",
     N_("la tarea solo lee, y quizá no encontró trabajo"),
     "userguide/tasks.html#state",
-    [PREPARE_WORK],
+    [PREPARE_WORK, CHECK_PREPARED_WORK],
     evidence={
         "only_reads": N_(
             "`{task}` leyó datos, y ninguna tarea de la petición cambió nada, salvo quizá un rastro como un latido, "
@@ -65,8 +74,8 @@ ONLY_READS = Cause(
             "Un backend de resultados muestra que la tarea se ejecutó, no que hizo su trabajo."
         ),
         "run_record": N_(
-            "`{effect}` parece un rastro, por su nombre o porque precede a las lecturas de su tarea. "
-            'Si es trabajo, ponga en `[app]`: treat_as."{effect}" = "work"'
+            '`{effect}` parece un rastro, así que se apartó. Si es trabajo, ponga en `[app]`: treat_as."{effect}" = '
+            '"work"'
         ),
     },
 )

@@ -5,12 +5,12 @@ from dataclasses import replace
 from typing import Any
 
 from celery_accounting.effects.record import EffectKind
-from experimento.causes.crashed import ONLY_READS
+from experimento.causes.crashed import CHECK_PREPARED_WORK, ONLY_READS, PREPARE_WORK
 from experimento.causes.model import Deployment, Fact
 from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.frames import add_frames
 from experimento.diagnosis.harms import list_harms
-from experimento.diagnosis.model import DiagnosisReport
+from experimento.diagnosis.model import EARLY_WRITES, DiagnosisReport
 from experimento.diagnosis.report.assumptions import list_assumptions
 from experimento.diagnosis.report.error_text import list_unexamined_errors
 from experimento.diagnosis.report.patch_text import WEAK_BASELINES
@@ -34,7 +34,7 @@ def add_usual_effects(
     """Give a report the effects of the request without a fault, and rate its risks by that request's times."""
     if usual is None:
         return report
-    report = _add_reading_doubts(report, usual)
+    report = _note_early_writes(_add_reading_doubts(report, usual), usual)
     described = replace(
         _note_possible_sweepers(_note_weak_baselines(report, usual), usual, deployment),
         risks=tuple(rate_after_proof(risk, deployment, usual, report.crashes) for risk in report.risks),
@@ -52,9 +52,10 @@ def add_usual_effects(
 def _add_reading_doubts(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
     """Give the request without a fault an undecided harm for each task that may have found its work gone."""
     doubts = []
+    remedy = CHECK_PREPARED_WORK if usual.has_prepare else PREPARE_WORK
     for task in _list_doubted_readers(usual):
-        guesses = [Fact.of("run_record", effect=effect) for effect in usual.list_run_records()]
-        case = ONLY_READS.blame(Fact.of("only_reads", task=task), *guesses)
+        guesses = [Fact.of("run_record", effect=effect) for effect in usual.list_set_aside_writes()]
+        case = ONLY_READS.blame(Fact.of("only_reads", task=task), *guesses, remedy=remedy)
         doubts.append(Harm.blame(HarmKind.UNDECIDED, replace(BASELINE, task=task), case).to_document(()))
     rows = list(report.crashes)
     for position, row in enumerate(rows):
@@ -71,6 +72,14 @@ def _drop_reading_doubts(documents: Sequence[Mapping[str, Any]]) -> tuple[Mappin
 def _list_doubted_readers(usual: UsualRequest) -> list[str]:
     """Return the tasks that only read, unless the file vouches for their work or the proof has ended without any."""
     return usual.list_reading_tasks() if usual.may_lack_work and not usual.lacks_work else []
+
+
+def _note_early_writes(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
+    """Say under "Not examined" that a task which writes before it reads may have found no work."""
+    unexamined = [fact for fact in report.unexamined if fact.code != EARLY_WRITES]  # a replay has the old one
+    if usual.may_lack_work and (writes := usual.list_early_writes()):
+        unexamined.append(Fact.of(EARLY_WRITES, effects=format_task_names(writes)))
+    return replace(report, unexamined=tuple(unexamined))
 
 
 def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:

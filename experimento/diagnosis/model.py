@@ -23,6 +23,7 @@ ENDED_EARLY = ("interrupted", "proof_aborted", "application_broken", "no_work") 
 UNCRASHED = ("not_crashed", "not_planned")  # the notes that list tasks
 NO_WEB_ERRORS = frozenset({"unmarked_web", "no_web_errors"})  # in `unexamined`
 ENDED_UNCOMMITTED = "ended_uncommitted"  # in `unexamined`: only ended processes published a task before its commit
+EARLY_WRITES = "early_writes"  # in `unexamined`: every write came before its task's first lookup
 # Their row may have a result: an accepted repeat, or a request that ended well.
 _DOUBTS_OF_DECIDED_ROWS = (Diagnosis.OTHER_CONTENT, Diagnosis.ONLY_READS)
 # The code of a finding's fact, and that of the setting behind it.

@@ -25,14 +25,12 @@ WITH_BACKEND = Draw("exists", has_backend=True, has_lock=False, is_periodic=Fals
 DRAWS = {
     **{str(seed): draw_application(seed) for seed in range(12)},
     **{f"traced_{seed}": draw_traced_application(seed) for seed in range(len(TRACES))},
-    **{f"unnamed_{seed}": draw_traced_application(seed, UNNAMED_TRACES) for seed in range(8, 12)},
     **{guard: WITH_BACKEND._replace(store=guard) for guard in GUARDS},
 }
 GUESSES = {
     "audit_row": ["sql audit_events"],
     "stamp_file": ["file heartbeat"],
     "progress": ["redis SET progress:*"],
-    **{effect: [effect] for effect in UNNAMED_TRACES},
 }
 
 
@@ -60,9 +58,37 @@ def test_a_proof_that_imported_nothing_is_undecided_and_names_prepare(app, name)
     assert uploads.list_imports() == ["upload-first"]
     assert code == Exit.INCONCLUSIVE, text
     assert "[put] prepare" in text
-    guesses = re.findall(r'treat_as\."(.+?)" = "work"', text)
-    assert guesses == GUESSES.get(DRAWS[name].trace, [])
+    summary = text.rpartition("High severity")[2]
+    assert re.findall(r'treat_as\."(.+?)" = "work"', summary) == GUESSES.get(DRAWS[name].trace, [])
     assert [(harm.cause, harm.task) for harm in list_harms(report)] == [(Diagnosis.ONLY_READS, "uploads.import_rows")]
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=recorded(f"used_up_unnamed_{seed}")) for seed in range(8, 12)]
+)
+def test_a_write_before_the_first_lookup_passes_with_a_note_and_keeps_its_released_table(app, seed):
+    draw = draw_traced_application(seed, UNNAMED_TRACES)
+
+    code, text, report = Uploads(app, draw).prove(*HIGH)
+
+    assert (code, list(list_harms(report))) == (Exit.MET, []), text
+    assert f"it wrote to {draw.trace} before" in text.replace("`", "")
+    with (app.folder / "experiment.toml").open("a") as file:
+        file.write('[[accept]]\ntask = "uploads.import_rows"\nkind = "only_reads"\nreason = "A report"\n')
+    proof = min(app.folder.glob("runs/*/evidence.json"))
+    assert run_command(app, "diagnose", "--replay", proof).returncode == Exit.MET
+    assert app.read_report().unmatched == ()
+
+
+def test_a_periodic_task_that_has_prepare_is_not_told_to_add_it(app):
+    uploads = Uploads(app, WITH_BACKEND._replace(is_periodic=True))
+
+    code, text, _report = uploads.prove(*HIGH, task="look_elsewhere", is_prepared=True)
+
+    assert uploads.list_imports() == ["upload-first"]
+    assert code == Exit.INCONCLUSIVE, text
+    assert "Check that the task finds what" in text
+    assert "Create each" not in text
 
 
 def test_only_its_own_table_accepts_a_task_that_only_reads(app):

@@ -1,7 +1,7 @@
 """The sentences about the suggested patch, and about what a diagnosis did not examine."""
 
 from comun.i18n.language import N_
-from experimento.diagnosis.model import ENDED_UNCOMMITTED
+from experimento.diagnosis.model import EARLY_WRITES, ENDED_UNCOMMITTED
 
 WEAK_BASELINES = {  # with `--severity high`, these are notes
     "failing_call": N_(
@@ -119,6 +119,10 @@ SENTENCES = {
         "`X-Celery-Accounting-Fault`."
     ),
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
+    EARLY_WRITES: N_(
+        "Si la petición encontró trabajo: escribió en {effects} antes de buscar otros datos, y después no cambió nada. "
+        "Si eso es todo su trabajo, no falta nada."
+    ),
     "late_sweepers": N_(
         "Si una tarea periódica ({tasks}) recupera el trabajo perdido. Reduzca a segundos su intervalo y la "
         "antigüedad que espera."

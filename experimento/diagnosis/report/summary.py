@@ -14,7 +14,7 @@ from experimento.causes.catalogue import respell_settings
 from experimento.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk
 from experimento.diagnosis.ranking import RankedFinding
 from experimento.diagnosis.report.fixes import choose_remedy, locate_fix, shorten_remedy
-from experimento.diagnosis.report.risk_text import is_patched, quote, shorten_list
+from experimento.diagnosis.report.risk_text import format_task_names, is_patched, quote, shorten_list
 from experimento.output import terminal
 from experimento.output.document import Bullets, Item, Section, Tone
 from experimento.proof.judge.order import rank_effects
@@ -123,9 +123,17 @@ def _name_cause(finding: RankedFinding) -> str:
         return _("el manejador del error también falla")  # "the error handler fails too"
     if finding.risks:
         return _choose_risk(finding).diagnosis.title
+    if writes := _list_set_aside_writes(finding):  # "`sql audit` was set aside, and the task otherwise only reads"
+        return _("se apartó {writes}, y por lo demás la tarea solo lee", writes=format_task_names(writes))
     if harm:
         return harm.cause.choose_title(is_error=harm.is_error)
     return finding.main_verdict.title
+
+
+def _list_set_aside_writes(finding: RankedFinding) -> list[str]:
+    """Return the writes without which a task only reads, such as `sql activity_log`."""
+    facts = [fact for harm in finding.harms for fact in harm.finding.evidence if fact.code == "run_record"]
+    return list(dict.fromkeys(clean(str(fact.values["effect"]), 200) for fact in facts))
 
 
 def _describe_worst_effect(report: DiagnosisReport, harm: Harm) -> str:
@@ -147,5 +155,8 @@ def _describe_change(report: DiagnosisReport, finding: RankedFinding) -> str:
         remedy = respell_settings(shorten_remedy(_choose_risk(finding).remedy), report.names)
         return _("{remedy}: vea «Qué cambiar».", remedy=remedy)
     remedy = respell_settings(shorten_remedy(choose_remedy(finding)), report.names)
+    if writes := _list_set_aside_writes(finding):
+        entries = ", ".join(f'`treat_as."{write}" = "work"`' for write in writes)
+        return _("Si eso es su trabajo, ponga en `[app]` {entries}. Si no: {remedy}.", entries=entries, remedy=remedy)
     place = locate_fix(report, finding)
     return f"{place}: {remedy}." if place else f"{remedy}."

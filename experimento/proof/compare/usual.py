@@ -22,7 +22,7 @@ from experimento.proof.compare.copies import find_equal_calls, keep_one_publicat
 from experimento.proof.compare.patterns import Patterns
 from experimento.proof.compare.publications import Publications
 from experimento.proof.compare.variation import list_variants
-from experimento.proof.compare.work import is_run_record, list_lasting_changes
+from experimento.proof.compare.work import is_run_record, list_lasting_changes, precedes_lookups
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from experimento.proof.model.points import RequestEffect, name_effect, name_host
@@ -149,6 +149,7 @@ class UsualRequest:
     has_witness: bool = False
     needs_work: bool = False  # `[put]` has `in_worker`, `every` or `prepare`, so idle tasks end the proof
     may_lack_work: bool = False  # neither a witness of effects nor `prepare` shows that each request has work
+    has_prepare: bool = False  # False in the evidence of earlier releases
     idle_tick: Baseline | None = None  # of a periodic task, without new work
     declared: Declarations = field(default_factory=Declarations)
     controls: Sequence[Observation] = ()  # requests without a fault after the last trial; see `variation`
@@ -412,7 +413,9 @@ class UsualRequest:
         """Whether its tasks do no more than publish each other, apart from what signal receivers do."""
         if not self.recorded_tasks.issuperset(self.runs):  # an unrecorded task may do anything
             return False
-        return not self._list_work(with_locks=not self.needs_work)
+        if not self.needs_work:
+            return not self._list_work(with_locks=True)
+        return all(self.is_bookkeeping(effect.kind, effect.target) for effect in self._list_work(with_locks=False))
 
     def list_reading_tasks(self) -> list[str]:
         """Return the names of the tasks that read something in every baseline, if no task does any work.
@@ -420,24 +423,34 @@ class UsualRequest:
         `import_rows` adds an audit row, looks for its upload, and returns because an earlier request has deleted it.
         A sound report has the same effects.
         """
-        if not self.recorded_tasks.issuperset(self.runs):
-            return []
-        if not all(map(self._is_run_record, self._list_lasting_changes())):
+        return [] if self._list_evident_work() else self._list_readers()
+
+    def list_set_aside_writes(self) -> list[str]:
+        """Return the names of the lasting changes that only a guess keeps from counting as work: `sql audit`."""
+        traces = filter(self._is_trace, self._list_lasting_changes())
+        guessed = [trace for trace in traces if not self.declared.find_treatment(trace.kind, trace.target)]
+        return _name_effects(guessed)
+
+    def list_early_writes(self) -> list[str]:
+        """Return the names of the request's only work, if all of it came before its tasks looked for any data."""
+        requests = [baseline.observation for baseline in self.baselines]
+        work = self._list_evident_work()
+        is_all_early = all(precedes_lookups(effect, requests, self.declared) for effect in work)
+        return _name_effects(work) if is_all_early and self._list_readers() else []
+
+    def _list_readers(self) -> list[str]:
+        if not self.recorded_tasks.issuperset(self.runs):  # an unrecorded task may do anything
             return []
         return sorted(set.intersection(*(baseline.reading_tasks for baseline in self.baselines)))
 
-    def list_run_records(self) -> list[str]:
-        """Return the names of the lasting changes that are guessed to record only that a task ran: `sql audit`."""
-        records = filter(self._is_run_record, self._list_lasting_changes())
-        return sorted({name_effect(record.kind, record.target) for record in records})
+    def _list_evident_work(self) -> list[Effect]:
+        return [change for change in self._list_lasting_changes() if not self._is_trace(change)]
 
     def _list_lasting_changes(self) -> list[Effect]:
-        effects = self._list_work(with_locks=False)
-        without_bookkeeping = [effect for effect in effects if not self.is_bookkeeping(effect.kind, effect.target)]
-        return list_lasting_changes(without_bookkeeping)
+        return list_lasting_changes(self._list_work(with_locks=False))
 
-    def _is_run_record(self, effect: Effect) -> bool:
-        return is_run_record(effect, [baseline.observation for baseline in self.baselines], self.declared)
+    def _is_trace(self, effect: Effect) -> bool:
+        return self.is_bookkeeping(effect.kind, effect.target) or is_run_record(effect, self.declared)
 
     def _list_work(self, *, with_locks: bool) -> list[Effect]:
         """Return the effects and the HTTP reads of its tasks, apart from publishing each other."""
@@ -447,8 +460,6 @@ class UsualRequest:
         if not with_locks:  # a task takes its lock even if nothing is due
             locks = Claims(self.last.observation.list_tick_effects()).lock_operations
             work = [effect for effect in work if effect not in locks]
-        if self.needs_work:
-            work = [effect for effect in work if not self.is_bookkeeping(effect.kind, effect.target)]
         return [effect for effect in work if not (effect.kind is EffectKind.PUBLISH and effect.target in self.runs)]
 
     @property
@@ -466,6 +477,10 @@ class UsualRequest:
         """Return a recording whose counts of runs leave out the tasks whose workers record no effects."""
         counts = {name: count for name, count in recording.tasks.items() if name in self.recorded_tasks}
         return recording._replace(tasks=counts)
+
+
+def _name_effects(effects: Iterable[Effect]) -> list[str]:
+    return sorted({name_effect(effect.kind, effect.target) for effect in effects})
 
 
 def _list_arguments(recording: Recording) -> set[tuple[str, str]]:

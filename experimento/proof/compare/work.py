@@ -19,15 +19,20 @@ def list_lasting_changes(effects: Sequence[Effect]) -> list[Effect]:
     return [effect for effect in compared if _changes_data(effect, claims)]  # an ignored effect counts as a cache
 
 
-def is_run_record(effect: Effect, requests: Sequence[Observation], declared: Declarations) -> bool:
-    """Guess whether an effect of the last request only records that its task ran, unless the file overrules that.
+def is_run_record(effect: Effect, declared: Declarations) -> bool:
+    """Guess from a name like `audit_events` that an effect only records that its task ran. The file may overrule it."""
+    if declared.find_treatment(effect.kind, effect.target):
+        return False
+    return effect.kind not in (EffectKind.MAIL, EffectKind.PUBLISH) and Guess.RUN_RECORD.fits(effect.target)
 
-    Such an effect goes to a place like `audit_events`, or comes before the task has looked for any work.
+
+def precedes_lookups(effect: Effect, requests: Sequence[Observation], declared: Declarations) -> bool:
+    """Return whether the last request made an undeclared write before its task had looked for any work.
+
+    An idle task may count its run first. But a sound task may store a measurement first, so this decides nothing.
     """
     if declared.find_treatment(effect.kind, effect.target):
         return False
-    if effect.kind not in (EffectKind.MAIL, EffectKind.PUBLISH) and Guess.RUN_RECORD.fits(effect.target):
-        return True
     *earlier_requests, last_request = requests
     return effect.site in last_request.sites_before_lookups and not _may_find_work(effect, earlier_requests)
 

@@ -509,6 +509,7 @@ class Follower:
             postponed_tasks=frozenset(self.postponed.names),
             has_witness=bool(self.system.tables.witness),
             may_lack_work=self.system.tables.may_lack_work,
+            has_prepare=bool(self.system.tables.put.prepare),
             declared=Declarations.from_table(app),
         )
 

@@ -42,7 +42,7 @@ TRACES = {
     "scratch_file": "Path('scratch').write_text('a'); os.remove('scratch')",
     "ignored": "execute('INSERT INTO visits VALUES (?)', request)",
 }
-# Traces that only their position, before the task's first lookup, tells from work.
+# Traces that look like work, and get a note because they come before the task's first lookup.
 UNNAMED_TRACES = {
     "sql marks": "execute('INSERT OR IGNORE INTO marks VALUES (?)', request)",
     "sql workers": "execute('UPDATE workers SET seen = seen + 1')",
@@ -99,6 +99,11 @@ def import_rows(request, name):
             return "no such upload"
         execute("INSERT INTO imported VALUES (?)", name)
         {remove}
+
+
+@app.task
+def look_elsewhere(request, name):
+    return execute("SELECT 1 FROM uploads WHERE name = 'other'")
 
 
 @app.task

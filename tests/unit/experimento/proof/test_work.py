@@ -4,7 +4,7 @@ import pytest
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Obstacle, Operation, RowChange
-from experimento.proof.compare.work import is_run_record, list_lasting_changes
+from experimento.proof.compare.work import is_run_record, list_lasting_changes, precedes_lookups
 from experimento.proof.model.declarations import Declarations
 from experimento.proof.model.evidence import Observation
 from tests.support.trials import call, insert, update
@@ -43,15 +43,19 @@ WORK = {
 }
 
 
-def has_work(effects, *, first_effects=(), earlier_effects=(), treatments=None):
-    """`first_effects` are those that precede the task's lookups."""
+def has_work(effects, treatments=None):
+    declared = Declarations(treatments=treatments or {})
+    return not all(is_run_record(change, declared) for change in list_lasting_changes(effects))
+
+
+def is_noted(first_effect, *, earlier_effects=(), treatments=None):
+    """Return whether an effect that precedes the task's lookups gets a note."""
     earlier_operation = Operation("1", 1, 0, has_ended=True, effects=earlier_effects, task="earlier")
     requests = [
         Observation([earlier_operation], own_tasks={"earlier": "shop.confirm"}),
-        Observation([], sites_before_lookups=frozenset(effect.site for effect in first_effects)),
+        Observation([], sites_before_lookups=frozenset([first_effect.site])),
     ]
-    declared = Declarations(treatments=treatments or {})
-    return not all(is_run_record(change, requests, declared) for change in list_lasting_changes(effects))
+    return precedes_lookups(first_effect, requests, Declarations(treatments=treatments or {}))
 
 
 @pytest.mark.parametrize("trace", TRACES)
@@ -62,23 +66,24 @@ def test_a_trace_of_a_run_is_no_work_and_hides_none(trace):
 
 
 @pytest.mark.parametrize("name", ["new row", "value in a key", "new member"])
-def test_a_write_before_the_lookups_is_no_work(name):
-    assert not has_work([WORK[name]], first_effects=[WORK[name]])
+def test_a_write_before_the_lookups_is_work_with_a_note(name):
+    assert has_work([WORK[name]])
+    assert is_noted(WORK[name])
 
 
 @pytest.mark.parametrize("name", ["new state", "unread rows", "removed upload"])
-def test_a_write_that_finds_its_own_data_is_work_even_before_the_lookups(name):
-    assert has_work([WORK[name]], first_effects=[WORK[name]])
+def test_a_write_that_finds_its_own_data_needs_no_note_even_before_the_lookups(name):
+    assert not is_noted(WORK[name])
 
 
-def test_a_row_that_every_request_changes_first_is_no_work():
+def test_a_row_that_every_request_changes_first_gets_a_note():
     count = update("stats", "runs", 1, 2)
 
-    assert not has_work([count], first_effects=[count], earlier_effects=[update("stats", "runs", 0, 1)])
+    assert is_noted(count, earlier_effects=[update("stats", "runs", 0, 1)])
 
 
 def test_the_file_overrules_each_guess():
     mark = insert("marks", "a")
 
     assert has_work([AUDIT_ROW], treatments={"sql audit_events": "work"})
-    assert has_work([mark], first_effects=[mark], treatments={"sql marks": "work"})
+    assert not is_noted(mark, treatments={"sql marks": "work"})
