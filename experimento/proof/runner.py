@@ -127,11 +127,21 @@ def list_named_effects(system: System) -> list[str]:
     return [*declared, *accepted]
 
 
-def _announce_wait(restarter: Restarter, line: GrowingLine, tasks: Collection[str], seconds: float) -> None:
+def _announce_wait(
+    restarter: Restarter, line: GrowingLine, tasks: Collection[str], seconds: float, *, is_reminder: bool = False
+) -> None:
     restarter.check_workers()  # there is no point in waiting for a dead one
     names = clean(", ".join(tasks), 200) or _("la aplicación")
-    announce = line.add if line.is_open else echo
-    announce(_("(esperando a {tasks}, hasta {time})", tasks=names, time=spoken(seconds)))
+    if not is_reminder:
+        announce = line.add if line.is_open else echo
+        announce(_("(esperando a {tasks}, hasta {time})", tasks=names, time=spoken(seconds)))
+        return
+    reminder = _("(sigue esperando a {tasks}, hasta {time} más)", tasks=names, time=spoken(seconds))
+    if line.is_open:  # a CI's log shows only whole lines, so the trial's result goes on a new one
+        line.end(reminder)
+        line.add("…")
+    else:
+        echo(reminder)
 
 
 def _kill_under_load(

@@ -307,6 +307,8 @@ def _list_outcome_phrases(row: CrashRow) -> Iterator[str]:
         yield _(OUTCOME_TITLES[row.outcome])
     if row.outcome is CrashOutcome.RAN_TWICE:
         yield _("un solo efecto") if row.is_counted else _("sin decidir")
+    if row.is_looping:
+        yield _("sigue en bucle")
     if row.is_only_in_records:
         yield _("solo en los registros de Celery")
     if row.needed_later_request:

@@ -4,6 +4,7 @@ import pytest
 import redis
 
 from experimento.exits import Exit
+from experimento.proof.model.row import CrashOutcome
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant
 from tests.support.recordings import mark_recorded
@@ -12,6 +13,7 @@ pytestmark = pytest.mark.extended
 SHORT_DEADLINE = '[require]\ndeadline = "2s"'
 SOURCE = """
 import shutil
+from celery.exceptions import Reject
 RETRY = {"autoretry_for": (Exception,), "max_retries": 2}
 
 @app.task(name="loops")
@@ -22,6 +24,17 @@ def loops(job):
         return
     send_mail(job)
     store.delete("totals")
+
+@app.task(name="requeues", acks_late=True, reject_on_worker_lost=True)
+def requeues(job):
+    if not store.set("claim:" + job, "busy", nx=True):
+        time.sleep(0.2)
+        raise Reject(requeue=True)
+    try:
+        send_mail(job)
+    except OSError:
+        raise Reject(requeue=True)
+    store.delete("claim:" + job)
 
 @app.task(name="folder", **RETRY)
 def folder(job):
@@ -62,3 +75,18 @@ def test_a_task_that_publishes_itself_behind_a_lock_is_stuck_and_blocks_later_re
     assert "stuck, and later requests fail" in text
     assert "1 high finding" in text
     assert "“loops” was still stuck" in text
+
+
+@pytest.mark.parametrize("options", [("--errors",), ("--prove", "--no-errors")], ids=["error", "crash"])
+def test_a_message_that_keeps_returning_is_stuck_and_the_report_says_that_it_still_loops(tmp_path, options):
+    app_keys = f'long_tasks = ["requeues"]\n{SHORT_DEADLINE}'
+    with deploy_races(tmp_path, [SOURCE]) as races, redis.Redis.from_url(races.broker) as store:
+        races.allow_kills()
+        code = races.diagnose_case(Case("requeues", "none"), *options, "--severity", "high", app_keys=app_keys)
+        claimed_jobs = {key.decode().removeprefix("claim:") for key in store.keys("claim:*")}
+    text = " ".join(races.output.split())
+    looping_rows = [row for row in races.report.crashes if row.is_looping]
+    assert code == Exit.NOT_MET, text
+    assert any(row.outcome is CrashOutcome.LOST for row in looping_rows), text
+    assert {row.request for row in looping_rows} <= claimed_jobs
+    assert "was still looping" in text

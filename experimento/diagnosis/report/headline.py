@@ -19,6 +19,7 @@ from experimento.diagnosis.ranking import RankedFinding, rank_findings
 from experimento.diagnosis.report.risk_text import (
     format_note,
     format_proof,
+    format_task_names,
     shorten_list,
 )
 from experimento.diagnosis.report.stopped_text import (
@@ -231,6 +232,14 @@ def list_notes(report: DiagnosisReport) -> list[str]:
     A process that was left stopped has its own section, so its reason is not repeated here.
     """
     notes = [format_note(report, note) for note in report.notes if not only_repeats_stop(note, report)]
+    if looping_tasks := sorted({row.point.task for row in report.crashes if row.is_looping}):
+        notes.append(
+            _(
+                "Tras un fallo en {tasks}, una tarea seguía en bucle cuando la prueba dejó de esperar. Puede seguir "
+                "hasta que libere su reserva o su bloqueo.",
+                tasks=format_task_names(looping_tasks),
+            )
+        )
     stop_reasons = {process.why for process in report.stopped_processes}
     failed_proofs = [proof for proof in report.proofs if proof.error and proof.error not in stop_reasons]
     return notes + [f"`{proof.fault}`: {format_proof(proof)}" for proof in failed_proofs]

@@ -145,12 +145,17 @@ class Crasher(ABC):
             collect_evidence = crash_request(probe)
         except Missed as exc:
             self._note_miss(point, exc, tries, probe)
+            if probe.is_overdue:  # another request would get the whole limit again
+                return Evidence(Crash(point), why=probe.explain_limit(), seconds=time.monotonic() - tries.began)
             return None
         except NotInjectable:  # the request has ended without any fault
             self._follower.damage.note(probe, None)
             raise
         self._follower.uncrashed.note_crash(point)
         evidence = replace(collect_evidence(), seconds=time.monotonic() - tries.began, sent_at=probe.sent_at)
+        if probe.is_overdue:
+            self._follower.damage.note_abandoned(probe)
+            return replace(evidence, has_ended=False, why=probe.explain_limit())
         clock = self._control.clock
         evidence = replace(evidence, expired_keys=clock.read_expired_keys(), kept_keys=clock.read_kept_keys())
         self._follower.damage.note(probe, find_work_state(evidence, self._follower.usual))

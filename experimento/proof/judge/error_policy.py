@@ -100,6 +100,8 @@ def _judge_seen_effects(analysis: Analysis) -> HarmKind:  # noqa: PLR0911 - one 
         return HarmKind.LOCKED
     if Continuation(analysis).was_turned_away:  # it gave up, and a later tick or rerun saw `processing`
         return HarmKind.STUCK
+    if analysis.evidence.is_looping and not analysis.rerun:  # it keeps coming back, although the error is over
+        return HarmKind.STUCK if analysis.missing else HarmKind.UNDECIDED
     if analysis.evidence.is_endless:
         return _judge_endless_retries(analysis)
     holds_redis_lock = any(lock.effect.kind is EffectKind.REDIS for lock in analysis.handling.held_claims)

@@ -170,6 +170,7 @@ def make_row(verdict: TrialVerdict, evidence: Evidence, usual: UsualRequest | No
         effects=tuple(verdict.effects),
         is_compared=evidence.has_ended and evidence.observation is not None,
         never_ended=not evidence.has_ended,
+        is_looping=evidence.is_looping,
         sent_at=evidence.sent_at,
         is_void=verdict.stray_files == [],  # it got no response, and left not even a file
         breaks_later_requests=bool(evidence.later_failure),

@@ -222,7 +222,7 @@ class Evidence:
     observation: Observation | None = None  # None if the workers record no effects
     why: str = ""  # why no request got to the fault
     has_ended: bool = True  # all its tasks ended
-    is_looping: bool = False  # after a crash, its tasks kept publishing each other until the proof stopped waiting
+    is_looping: bool = False  # its tasks kept being published or delivered again until the proof stopped waiting
     is_unanswered: bool = False  # the web server died before it answered
     tolerated_hold: float = 0.0  # seconds for which a message may be held without harm
     sent_at: float = 0.0  # in epoch seconds

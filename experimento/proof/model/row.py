@@ -183,6 +183,7 @@ class CrashRow:
     shared_with: CrashPoint | None = None  # the point whose trial gave this result, if it had none of its own
     was_taken_over: bool = False  # another task did the crashed one's work, as the copy that a sweeper publishes does
     never_ended: bool = False  # one of its tasks was still unfinished when the proof stopped waiting
+    is_looping: bool = False  # one of its tasks was still running again and again then
 
     @property
     def findings(self) -> list[Finding]:

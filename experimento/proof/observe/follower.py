@@ -45,7 +45,7 @@ from experimento.proof.observe.baselines import BaselineSearch, RecordedRequest
 from experimento.proof.observe.damage import DamageLog
 from experimento.proof.observe.effects import EffectWatcher, suggests_relay
 from experimento.proof.observe.postponed import PostponedTasks
-from experimento.proof.observe.probe import CONFIRMATION, Probe, WaitListener
+from experimento.proof.observe.probe import CONFIRMATION, REMINDER_INTERVAL, Probe, WaitListener
 from experimento.proof.observe.refusals import Refusals
 from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, Refused, Unreachable
@@ -287,8 +287,12 @@ class Follower:
 
     def wait_for_claim(self, seconds: float) -> None:
         """Wait for a claim that stops every tick to lapse. A time in a row, like `started_at`, cannot be moved."""
-        self._on_wait([_("que caduque una reserva (o libérela en `prepare`)")], seconds)
-        time.sleep(seconds)
+        seconds_left = seconds
+        while seconds_left > 0:
+            awaited = [_("que caduque una reserva (o libérela en `prepare`)")]
+            self._on_wait(awaited, seconds_left, is_reminder=seconds_left < seconds)
+            time.sleep(min(seconds_left, REMINDER_INTERVAL))
+            seconds_left -= REMINDER_INTERVAL
         self.claim_seconds += seconds
 
     def is_refusal_temporary(self) -> bool:
@@ -602,6 +606,8 @@ def _wait_for_outcome(probe: Probe, postponed: PostponedTasks) -> CrashRow:
     state = wait_for_state(probe)
     if probe.is_looping:
         return _make_looping_row(probe)
+    if probe.is_overdue:
+        return _make_unknown_row(probe.explain_limit(), probe)
 
     # A reminder that is due tomorrow may be the request's only task. The view's own effects can still be tried.
     has_no_outcome = state.effects == 0 and not probe.trace.failures
@@ -624,13 +630,12 @@ def _wait_for_outcome(probe: Probe, postponed: PostponedTasks) -> CrashRow:
 
 
 def _make_looping_row(probe: Probe) -> CrashRow:
-    """Return the undecided row of a request whose task publishes itself without end, as when it waits for a lock."""
+    """Return the undecided row of a request whose task comes back without end, as when it waits for a lock."""
     most_frequent_task, _count = probe.trace.hops.most_common(1)[0]
-    why = _(
-        "«{task}» seguía atascada tras {time}, publicándose una y otra vez",
-        task=clean(most_frequent_task, 200),
-        time=spoken(round(probe.seconds)),
-    )
+    values = {"task": clean(most_frequent_task, 200), "time": spoken(round(probe.seconds))}
+    why = _("«{task}» seguía atascada tras {time}, publicándose una y otra vez", **values)
+    if probe.trace.events(Kind.REJECTED):
+        why = _("«{task}» seguía atascada tras {time}: su mensaje vuelve a la cola una y otra vez", **values)
     return _make_unknown_row(why, probe)
 
 

@@ -4,11 +4,12 @@ import math
 import time
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
 from celery_accounting import faults
-from celery_accounting.event import CHORD_UNLOCK, Event, Kind
+from celery_accounting.event import CHORD_UNLOCK, REQUEUED, Event, Kind
+from comun.config.durations import spoken
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import DeliveryState, has_queued_retry, is_expiry
@@ -26,12 +27,16 @@ from experimento.system.file.schema import PREPARED
 CONFIRMATION = 3.0  # seconds of silence after which a missing step is not merely late
 _LATE_SIBLING = 1.5  # seconds after its response in which a request may still publish, as from a thread
 _LONG_WAIT = 10.0  # seconds towards its limit after which the user is told what the proof waits for
+REMINDER_INTERVAL = 60.0  # seconds of waiting between two lines that say so
 _MAX_PASSES = 2  # through a request's tasks: the first, and one after a fault
-_EVENTS_PER_TURN = 20  # at most, between two publications of a loop
+_EVENTS_PER_TURN = 20  # at most, in one turn of a loop
 _POLL_INTERVAL = 0.02
 _DEADLINE_MARGIN = 10 * _POLL_INTERVAL  # seconds by which a relay is given up before `Probe.wait` times out
 
-WaitListener = Callable[[Collection[str], float], object]  # gets the names of some tasks, and the seconds allowed
+
+class WaitListener(Protocol):
+    def __call__(self, tasks: Collection[str], seconds: float, /, *, is_reminder: bool = False) -> object:
+        """Tell the user what the proof waits for, and the seconds allowed. A reminder has the seconds that are left."""
 
 
 class DueDeliveries(NamedTuple):
@@ -63,7 +68,10 @@ class Probe(RequestLog):
         self._time_limits = time_limits
         self._announced_limit = 0.0  # the seconds that the user was told for the current wait
         self.hurried_retries = 0  # each may repeat all the request's work
-        self.is_looping = False  # its tasks were still publishing each other when their time ran out
+        self.is_looping = False  # its tasks were still being published or delivered again when their time ran out
+        self.is_overdue = False  # it has reached the trial's limit
+        self._followed_seconds = 0.0  # those spent in waits without a fixed length, which count towards that limit
+        self._unreported_seconds = 0.0  # those spent in any wait since the last reminder
         self._answered_at = 0.0  # monotonic time
         self.sent_at = 0.0  # in epoch seconds
         self.reply: Reply | None = None
@@ -183,55 +191,79 @@ class Probe(RequestLog):
     def wait(self, condition: Callable[[], object], seconds: float | None = None, *, is_relay: bool = False) -> bool:
         """Follow the journals until a condition holds, and return whether it does.
 
-        Give up after `seconds`. By default, give up after too long a silence, or if the request's tasks loop.
-        A long wait is announced to the user, as a wait for an outbox if `is_relay`.
+        Give up after `seconds`. By default, give up after too long a silence, if the request's tasks loop, or at the
+        trial's limit. A long wait is announced to the user, as a wait for an outbox if `is_relay`.
         """
         began = time.monotonic()
+        waited = 0.0
         self._announced_limit = 0.0
         while True:
             self.read()
             if condition():
                 return True
-            waited = time.monotonic() - began
+            step = time.monotonic() - began - waited
+            waited += step
             if seconds is None:
+                self._followed_seconds += step
                 elapsed = min(waited, self.silence)
                 limit = self._choose_silence_limit(elapsed)
-                has_timed_out = elapsed > limit or self._has_run_out_of_time(waited)
+                seconds_left = self._count_seconds_left(waited)
             else:
                 elapsed = waited
                 limit = seconds
-                has_timed_out = elapsed > limit
-            if has_timed_out:
+                seconds_left = seconds - waited
+            if elapsed > limit or seconds_left < 0:
                 return False
             if elapsed > _LONG_WAIT:
                 self._announce_wait(limit, is_relay=is_relay)
+                seconds_left = min(seconds_left, limit - elapsed)  # if the silence goes on, it ends the wait sooner
+            self._unreported_seconds += step
+            if self._unreported_seconds >= REMINDER_INTERVAL:
+                self._unreported_seconds = 0.0
+                self._on_wait(self._describe_awaited(is_relay=is_relay), math.ceil(seconds_left), is_reminder=True)
             time.sleep(_POLL_INTERVAL)
 
     def follow(self, seconds: float, *, is_relay: bool = False) -> None:
         """Follow the journals for a fixed time."""
         self.wait(lambda: False, seconds, is_relay=is_relay)
 
-    def _has_run_out_of_time(self, waited: float) -> bool:
-        """Return whether the request's tasks have been busy for too long. From then on, no wait is renewed."""
-        if self.is_looping or waited <= self._system.tables.require.deadline or not self._is_republished():
-            return self.is_looping
-        may_give_up = self.was_crashed and not self.hurried_retries and bool(self.trace.events(Kind.RETRIED))
-        limit = self._time_limits.choose_limit(
-            self.operations, hurried_retries=self.hurried_retries, may_give_up=may_give_up
+    def explain_limit(self) -> str:
+        """Say why an overdue request is undecided."""
+        return _(
+            "la petición seguía en marcha tras {time}, el límite del ensayo. Si necesita más, suba `[app] longest`",
+            time=spoken(round(self._followed_seconds)),
         )
-        if limit - waited > _LONG_WAIT and not self.hurried_retries:  # those end long before the limit
-            self._announce_wait(math.ceil(limit), is_relay=False)
-        self.is_looping = waited > limit
-        return self.is_looping
 
-    def _is_republished(self) -> bool:
-        """Return whether a task is still being published, after more runs than a redelivery explains."""
+    def _count_seconds_left(self, waited: float) -> float:
+        """Return how much longer the request may stay busy. Once that is negative, no wait is renewed."""
+        if self.is_looping or self.is_overdue:
+            return -math.inf
+        may_loop = waited > self._system.tables.require.deadline and self._is_repeating()
+        seconds_left = self._time_limits.choose_trial_limit(self.hurried_retries) - self._followed_seconds
+        if may_loop and not self.hurried_retries:  # those end by their number
+            # This wait is announced, and it may outlast the trial's limit to see a claim lapse.
+            may_give_up = self.was_crashed and bool(self.trace.events(Kind.RETRIED))
+            limit = self._time_limits.choose_loop_limit(self.operations, may_give_up=may_give_up)
+            if limit - waited > _LONG_WAIT:
+                self._announce_wait(math.ceil(limit), is_relay=False)
+            self.is_looping = waited > limit
+            return limit - waited
+        self.is_overdue = seconds_left < 0
+        return seconds_left
+
+    def _is_repeating(self) -> bool:
+        """Return whether a task is still being published or delivered, after more runs than a redelivery explains."""
         usual = self._time_limits.usual
         usual_runs = usual.runs if usual else Counter[str]()
-        runs = Counter(start.name for start in self.trace.events(Kind.STARTED))
+        starts = self.trace.events(Kind.STARTED)
+        runs = Counter(start.name for start in starts)
         frequent_tasks = {name for name, count in runs.items() if count > _MAX_PASSES * (usual_runs[name] or 1)}
-        latest_kinds = {event.kind for event in self.events[-_EVENTS_PER_TURN:] if event.name in frequent_tasks}
-        return Kind.PUBLISHED in latest_kinds
+        latest = [event for event in self.events[-_EVENTS_PER_TURN:] if event.name in frequent_tasks]
+        if any(event.kind == Kind.PUBLISHED for event in latest):
+            return True
+        # A large group is received piece by piece too, but each of its messages runs once.
+        runs_by_id = Counter(start.task for start in starts)
+        return any(event.kind == Kind.RECEIVED and runs_by_id[event.task] > _MAX_PASSES for event in latest)
 
     def _choose_silence_limit(self, silence: float) -> float:
         """Return `[require] deadline`, extended to `[app] longest` while a worker has one of the request's tasks."""
@@ -246,11 +278,12 @@ class Probe(RequestLog):
         """Tell the user of a wait, and again if its limit grows."""
         if seconds > self._announced_limit:
             self._announced_limit = seconds
-            awaited = [_("un posible outbox")] if is_relay else self._describe_unfinished_tasks()
-            self._on_wait(awaited, seconds)
+            self._on_wait(self._describe_awaited(is_relay=is_relay), seconds)
 
-    def _describe_unfinished_tasks(self) -> list[str]:
-        """Name each task, and why it is being retried: `bill [HTTPError: 501]`."""
+    def _describe_awaited(self, *, is_relay: bool) -> list[str]:
+        """Name the outbox, or each unfinished task and why it is being retried: `bill [HTTPError: 501]`."""
+        if is_relay:
+            return [_("un posible outbox")]
         reasons = {event.name: f" [{mask(event.detail)}]" for event in self.trace.events(Kind.RETRIED) if event.detail}
         return [name + reasons.get(name, "") for name in self.trace.unfinished]
 
@@ -274,7 +307,9 @@ class Probe(RequestLog):
         published = Counter(event.task for event in recent if event.kind == Kind.PUBLISHED)
         received = Counter(event.task for event in recent if event.kind == Kind.RECEIVED)
         outstanding = published + Counter(due.by_task) - received
-        if outstanding or has_queued_retry(event for event in recent if event.task not in self._postponed.delays):
+        if outstanding or _has_requeued_run(recent):
+            return False
+        if has_queued_retry(event for event in recent if event.task not in self._postponed.delays):
             return False
         # An unidentified message may be any client's, so every receipt counts.
         events = [*(entry.event for entry in self.entries), *self.postponed_events]
@@ -294,6 +329,13 @@ class Probe(RequestLog):
         """Wait until `lateness` seconds, plus a margin, after the response. A web thread may still have effects."""
         until = self._answered_at + lateness + _LATE_SIBLING
         self.follow(until - time.monotonic())
+
+
+def _has_requeued_run(events: Sequence[Event]) -> bool:
+    """Return whether a run that began among these events handed its message back, and no worker has it yet."""
+    started = {event.task for event in events if event.kind == Kind.STARTED}
+    last_events = {event.task: event for event in events if event.task in started}
+    return any(event.kind == Kind.REJECTED and event.detail == REQUEUED for event in last_events.values())
 
 
 def _count_expiry_as_receipt(event: Event) -> Event:

@@ -1,6 +1,7 @@
-"""Decide for how long a request's tasks may keep publishing each other, before they count as stuck.
+"""Decide how long the proof follows a request whose journal is never silent, so that silence cannot end the wait.
 
-A task finds a lock taken, and publishes itself again. Its journal is never silent, so silence cannot end that wait.
+A task that finds a lock taken may publish itself again, or hand its message back. Such a *loop* is stuck work after a
+short time. Whatever else the application does, the request is undecided once it reaches the *trial's limit*.
 """
 
 import time
@@ -13,6 +14,7 @@ from experimento.system.reading import System
 
 _SLOWDOWN = 3  # a fault may repeat all of a request's work, on a machine that it keeps busier
 _GENEROUS = 300.0  # seconds, or `[app] longest`, if nothing says what the tasks are waiting for
+_FIRST_REQUEST_FACTOR = 12  # until a request has ended, it may be a long chain of slow tasks
 
 
 class TimeLimits:
@@ -34,12 +36,19 @@ class TimeLimits:
         if self.usual:
             self._claims_lapse_at = time.monotonic() + measure_claims(operations, self.usual)
 
-    def choose_limit(self, operations: Sequence[Operation], *, hurried_retries: int, may_give_up: bool) -> float:
-        """Return the seconds for a request that has had these operations so far.
+    def choose_trial_limit(self, hurried_retries: int) -> float:
+        """Return the seconds for which a request is followed in all. Each hurried retry may repeat its work."""
+        allowance = max(_GENEROUS, self._task_seconds)
+        if not self._request_seconds:
+            return _FIRST_REQUEST_FACTOR * allowance
+        return (_SLOWDOWN + hurried_retries) * self._request_seconds + allowance
+
+    def choose_loop_limit(self, operations: Sequence[Operation], *, may_give_up: bool) -> float:
+        """Return the seconds for which a request may loop, after it has had these operations.
 
         With `may_give_up`, its task is using `retry`, whose limit usually ends it with a failure.
         """
-        seconds = self._deadline + _SLOWDOWN * self._request_seconds + hurried_retries * self._task_seconds
+        seconds = self._deadline + _SLOWDOWN * self._request_seconds
         if self.usual:
             seconds += max(measure_claims(operations, self.usual), self._claims_lapse_at - time.monotonic())
         if may_give_up or not self.usual:

@@ -51,10 +51,14 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
         self._control.release(pause.PARKED)
 
     def _follow_error(self, point: CrashPoint, probe: Probe, task: str, token: str) -> Callable[[], Evidence]:
-        if not self._wait_until_settled(probe, token):
-            return partial(Evidence, Crash(point), probe.id, has_ended=False)
+        has_settled = self._wait_until_settled(probe, token)
+        is_stuck = probe.is_looping and not point.is_permanent  # an error that lasts may be what keeps it looping
+        if not (has_settled or is_stuck):
+            return partial(Evidence, Crash(point), probe.id, has_ended=False, is_looping=probe.is_looping)
         log = self._control.read_fault_log(token)
         self._check_injected(point, log)
+        if is_stuck:
+            return partial(replace, self._collect_evidence(point, probe, log, failure=""), is_looping=True)
         failure = _read_failure(point, probe, task)
         tick = self._send_next_tick(probe, Crash(point), probe.has_settled) if probe.has_settled() else None
 
@@ -70,8 +74,9 @@ class TaskErrorInjector(ErrorInjector, TaskHolder):
             return collect_evidence
 
         rerun_at = time.time()
-        has_ended = self._run_again(point, probe, task)
+        has_ended = self._run_again(point, probe, task) or probe.is_looping  # a loop turns the work away too
         evidence = replace(evidence, has_ended=has_ended, rerun=collect_evidence().observation, rerun_at=rerun_at)
+        evidence = replace(evidence, is_looping=probe.is_looping)
         return lambda: evidence
 
     def _run_again(self, point: CrashPoint, probe: Probe, task: str) -> bool:

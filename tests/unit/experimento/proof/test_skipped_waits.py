@@ -67,7 +67,7 @@ def test_an_interrupted_proof_keeps_only_the_losses_that_it_waited_for(context, 
 )
 def test_a_lock_gets_the_skipped_wait_to_expire(context, skipped_seconds, lock_seconds, later_failure):
     waits = []
-    probe = MagicMock(follow=lambda seconds, **_options: waits.append(seconds))
+    probe = MagicMock(is_overdue=False, follow=lambda seconds, **_options: waits.append(seconds))
     locked_out = UncrashedRequest(CrashRow(BASELINE, CrashOutcome.FAILED, "r2", why="locked"))
     context.follower.run_request = lambda send: send(probe)
     context.follower.check_next_request = lambda: [locked_out] if sum(waits) < lock_seconds else []
@@ -104,3 +104,13 @@ def test_a_hurried_retry_may_meet_an_expired_lock_also_after_the_retries_of_a_li
     evidence = replace(evidence, fault_log=[*outage, FaultEvent("", FaultEventKind.HURRIED, seconds=180)])
 
     assert judge_trial(evidence, usual).outcome is CrashOutcome.UNKNOWN
+
+
+def test_a_trial_that_reaches_its_limit_is_undecided_and_sends_no_further_request(context):
+    probe = MagicMock(is_overdue=True, explain_limit=lambda: "the limit")
+    context.follower.run_request = MagicMock(side_effect=lambda send: send(probe))
+
+    row = judge_trial(MailLoser(context).crash(POINT), context.follower.usual)
+
+    assert (row.outcome, row.why) == (CrashOutcome.UNKNOWN, "the limit")
+    assert context.follower.run_request.call_count == 1

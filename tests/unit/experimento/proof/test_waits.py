@@ -1,18 +1,20 @@
-"""Every long wait of a probe is announced with its limit, and none is for a task that can no longer end."""
+"""Every long wait of a probe is announced with its limit, and ends whatever the application does."""
 
-from itertools import count
+import random
+from itertools import count, pairwise
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
-from celery_accounting.event import Event, Kind
+from celery_accounting.event import REQUEUED, Event, Kind, compose
 from comun.config.settings import Settings
 from experimento.causes.trials import Trial
 from experimento.proof.model.evidence import Crash
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.observe import effects, probe, request_log
+from experimento.proof.observe import follower as following
 from experimento.proof.observe.follower import Follower
 from experimento.system.reading import read_system
 from tests.support.trials import TASK, call, make_trial
@@ -28,6 +30,8 @@ class Clock:
     def monotonic(self):
         return self.now
 
+    time = monotonic
+
     def sleep(self, _seconds):
         self.now += 1
 
@@ -35,7 +39,7 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch):
     clock = Clock()
-    for module in (effects, probe, request_log):
+    for module in (effects, following, probe, request_log):
         monkeypatch.setattr(module, "time", clock)
     return clock
 
@@ -47,7 +51,13 @@ def limits():
 
 
 @pytest.fixture
-def follower(tmp_path, clock, limits):
+def reminders():
+    """The time of each line that says that a wait goes on."""
+    return []
+
+
+@pytest.fixture
+def follower(tmp_path, clock, limits, reminders):
     """A follower that sends nothing, so that its broker's address is never used."""
     (tmp_path / "journal").mkdir()
     file = tmp_path / "shop.toml"
@@ -55,7 +65,14 @@ def follower(tmp_path, clock, limits):
         f'name = "shop"\n[app]\nbroker = "redis://broker.test"\njournals = "journal"\nlongest = "{LONGEST}s"\n'
         f'[put]\ntask = "{TASK}"\n[require]\ndeadline = "{DEADLINE}s"\n'
     )
-    return Follower(read_system(file, {}.get), Settings.load(), on_wait=lambda _tasks, limit: limits.append(limit))
+
+    def note_wait(_tasks, limit, *, is_reminder=False):
+        if is_reminder:
+            reminders.append(clock.now)
+        else:
+            limits.append(limit)
+
+    return Follower(read_system(file, {}.get), Settings.load(), on_wait=note_wait)
 
 
 def test_each_long_wait_of_one_request_is_announced_once(follower, limits):
@@ -97,3 +114,96 @@ def test_a_sweepers_copy_is_awaited_only_while_it_can_end(
 
     assert clock.now - began == pytest.approx(seconds, abs=1)
     assert limits == announced
+
+
+NORMAL = 20  # seconds of a request without a fault
+LIMIT = 3 * NORMAL + LONGEST
+RUN = [(Kind.RECEIVED, ""), (Kind.STARTED, "1")]
+
+
+def hand_back(_turn):
+    return [(kind, "own", TASK, detail) for kind, detail in [*RUN, (Kind.REJECTED, REQUEUED)]]
+
+
+def kill_own_process(_turn):
+    return [(kind, "own", TASK, detail) for kind, detail in RUN]
+
+
+def publish_itself(turn):
+    events = [(Kind.PUBLISHED, ""), *RUN, (Kind.FINISHED, "")]
+    return [(kind, f"copy{turn}", TASK, detail) for kind, detail in events]
+
+
+def run_new_tasks(turn):
+    """No name and no id ever comes twice, so this is no loop."""
+    return [(kind, f"step{turn}", f"step{turn}", detail) for kind, detail in [*RUN, (Kind.FINISHED, "")]]
+
+
+def hang(turn):
+    return [] if turn else kill_own_process(turn)
+
+
+@pytest.fixture
+def follow_application(follower, clock, tmp_path, monkeypatch):
+    """Return a function that follows an application until a condition holds. It has one turn every `pause` seconds."""
+    monkeypatch.setattr(probe.Probe, "list_dead_processes", lambda _probe: set())
+    numbers = count(1)
+    began = clock.now
+
+    def follow(make_turn, pause, condition=lambda: False):
+        def has_ended():
+            turn, phase = divmod(round(clock.now - began), pause)
+            with (tmp_path / "journal" / "host.1.tsv").open("ab") as journal:
+                for kind, task, name, detail in () if phase else make_turn(turn):
+                    number = next(numbers)
+                    journal.write(compose("worker", number, number, kind, task, "own", "", "own", name, detail))
+            return condition()
+
+        (tmp_path / "journal" / "host.1.tsv").touch()
+        with follower.make_observer() as request:
+            request.mark_response("own")
+            return request, request.wait(has_ended)
+
+    return follow
+
+
+@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize(
+    ("make_turn", "is_looping", "is_overdue"),
+    [
+        (hand_back, True, False),
+        (kill_own_process, True, False),
+        (publish_itself, True, False),
+        (run_new_tasks, False, True),
+        (hang, False, False),  # its silence ends the wait
+    ],
+)
+def test_every_application_is_left_within_the_limit_with_a_line_each_minute(
+    *, follower, follow_application, clock, reminders, make_turn, is_looping, is_overdue, seed
+):
+    follower.time_limits.note_request(NORMAL)
+    _evidence, follower.time_limits.usual = make_trial([call("mail", "smtp")], [])
+    began = clock.now
+
+    request, has_ended = follow_application(make_turn, pause=random.Random(seed).randint(5, DEADLINE - 5))
+    if is_looping or is_overdue:
+        request.wait(lambda: False)  # no later wait gets the time again
+
+    assert (has_ended, request.is_looping, request.is_overdue) == (False, is_looping, is_overdue)
+    assert clock.now - began <= (DEADLINE + 3 * NORMAL if is_looping else LIMIT) + 1
+    assert all(later - earlier <= 61 for earlier, later in pairwise([began, *reminders, clock.now]))
+
+
+@pytest.mark.parametrize("normal", [0, 2 * LONGEST], ids=["first request", "trial"])
+def test_a_slow_chain_of_tasks_is_followed_to_its_end(follower, follow_application, clock, normal):
+    follower.time_limits.note_request(normal)
+    end = clock.now + 2 * LONGEST
+
+    _request, has_ended = follow_application(run_new_tasks, DEADLINE - 5, lambda: clock.now > end)
+
+    assert has_ended
+
+
+def test_the_wait_for_a_claim_prints_a_line_each_minute(follower, limits, reminders):
+    follower.wait_for_claim(150)
+    assert (limits, len(reminders)) == ([150], 2)
