@@ -369,13 +369,30 @@ class _Comparison:
 
         # Choose the count that the report shows.
         has_extra_calls = tally.count > expected
-        if has_extra_calls and not is_followed_file(tally.effect):
+        if has_extra_calls and (commands := self._count_repeated_command(site)):
+            count, expected = commands
+        elif has_extra_calls and not is_followed_file(tally.effect):
             applied_calls = self._recording.list_applied_effects(site)  # without repeats of an idempotency key
             count = max(len(applied_calls), expected + 1)
         else:  # only some of a site's files are left, or some items were added twice and others not at all
             count = expected + surplus
         for difference in self._judge_surplus(site, tally.effect, count, expected):
             yield replace(difference, second_target=self._find_second_target(site))
+
+    def _count_repeated_command(self, site: Site) -> tuple[int, int] | None:
+        """Return how often the Redis command that names a site ran, now and usually; None unless it ran more often.
+
+        A pipeline sends `INCR` and `EXPIRE` twice. That is `INCR` twice, and not four times.
+        """
+        command = self._tallies[site].effect
+        if command.kind is not EffectKind.REDIS:
+            return None
+        count, *usual_counts = [
+            sum(effect.target == command.target for effect in recording.select_site(site))
+            for recording in (self._recording, *self._reference.recordings)
+        ]
+        expected = max(usual_counts)
+        return (count, expected) if count > expected > 0 else None
 
     def _find_second_target(self, site: Site) -> str:
         """Return the unusual address that a site called after a usual one, as in a loop over two providers, or ""."""

@@ -277,3 +277,13 @@ def test_the_messages_of_a_loop_may_differ_from_each_other_but_not_lose_a_word()
 def test_the_order_in_which_two_lines_write_one_column_is_no_other_content():
     first, second = effect(1, item="a", name="a"), effect(2, item="b", name="b")
     assert compare([first, second], [second, first]) == []
+
+
+def test_a_repeated_pipeline_counts_only_the_command_that_it_is_named_after():
+    increment = effect(1, EffectKind.REDIS, Action.ADD, "visits", target="INCRBY visits")
+    expiry = effect(1, EffectKind.REDIS, Action.SET, "visits", target="EXPIRE visits")
+    reference = Reference([Recording([increment, expiry], {})] * 2)
+
+    (repeat,) = reference.compare(Recording([increment, expiry] * 2, {}), disrupted=["task"])
+
+    assert (repeat.target, repeat.count, repeat.expected) == ("INCRBY visits", 2, 1)
