@@ -135,7 +135,17 @@ class Continuation:
             return False
         if self._did_retry_get_past_lease(claims):
             return False
-        return any(lease <= skipped_seconds for lease in leases)
+        if leases:
+            return any(lease <= skipped_seconds for lease in leases)
+        return self._has_waited_for_dated_claim(claims)
+
+    def _has_waited_for_dated_claim(self, claims: Claims) -> bool:
+        """Return whether hurried retries asked for further ones, while a claim with a timestamp stood.
+
+        A run stores `sending` and the time. Its retries compare that time in Python, and mean to outlast it.
+        """
+        has_retried_again = self.analysis.evidence.count_in_log(FaultEventKind.HURRIED) > 1
+        return has_retried_again and bool(claims.list_claim_stamps(Claims(self.analysis.usual_own_effects)))
 
     def _did_retry_get_past_lease(self, claims: Claims) -> bool:
         """Return whether a retry reached the failed call again, which shows that no lease blocked it."""

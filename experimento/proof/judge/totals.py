@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, Action, Effect, EffectKind, RowChange
+from experimento.proof.compare.changes import are_equal
 from experimento.proof.judge.model import Analysis
-from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.recording import Recording, Site
+from experimento.proof.model.points import Deviation, Doubt, EffectDifference
+from experimento.proof.model.recording import OwnedEffect, Recording, Site
 
 
 def find_overwritten_total(together: Analysis) -> EffectDifference | None:
@@ -40,12 +41,48 @@ def add_partial_totals(analysis: Analysis) -> Analysis:
     for site, writes, usual in _list_writes_by_site(analysis):
         if any(len(others) != len(writes) for others in usual) or any(write.unread for write in writes):
             continue
-        columns = tuple(_list_irregular_columns(_list_updates(writes), list(map(_list_updates, usual))))
-        if columns and _is_written_by_resumed_run(site, analysis):
-            losses.append(_describe_loss(analysis.point.task, writes, columns))
+        irregular_columns = _list_irregular_columns(_list_updates(writes), list(map(_list_updates, usual)))
+        columns = tuple(name for name in irregular_columns if not _ends_as_usual(name, analysis))
+        if not (columns and _is_written_by_resumed_run(site, analysis)):
+            continue
+        loss = _describe_loss(analysis.point.task, writes, columns)
+        if all(_may_be_made_up(name, analysis) for name in columns):
+            loss = replace(loss, deviation=Deviation.UNSEEN, doubt=Doubt.SPLIT_TOTAL)
+        losses.append(loss)
     lines = {loss.where for loss in losses}
     others = [difference for difference in analysis.differences if difference.where not in lines]
     return replace(analysis, differences=[*others, *losses])
+
+
+def _ends_as_usual(name: str, analysis: Analysis) -> bool:
+    """Return whether a total has the value that every baseline leaves, as when a handler adds 1 and the retry 1."""
+    values = _list_final_values(name, analysis.effects)
+    return all(_are_all_equal(values, _list_final_values(name, usual.effects)) for usual in analysis.baselines)
+
+
+def _may_be_made_up(name: str, analysis: Analysis) -> bool:
+    """Return whether a further write added to a total whose right value is unknown, since all requests share it."""
+    first, *_others, last = analysis.baselines
+    if _are_all_equal(_list_final_values(name, first.effects), _list_final_values(name, last.effects)):
+        return False
+    return len(_list_steps(name, analysis.effects)) > len(_list_steps(name, last.effects))
+
+
+def _list_steps(name: str, effects: Sequence[OwnedEffect]) -> list[RowChange]:
+    """Return the updates that changed a total, such as `letters.sent`, at any site."""
+    table, _dot, column = name.rpartition(".")
+    updates = _list_updates([effect for _owner, effect in effects])
+    return [update for update in updates if update.table == table and column in (update.after or {})]
+
+
+def _list_final_values(name: str, effects: Sequence[OwnedEffect]) -> list[Sequence[str]]:
+    column = name.rpartition(".")[2]
+    value_by_row = {update.row: (update.after or {})[column] for update in _list_steps(name, effects)}
+    return list(value_by_row.values())
+
+
+def _are_all_equal(values: Sequence[Sequence[str]], others: Sequence[Sequence[str]]) -> bool:
+    return len(values) == len(others) and all(map(are_equal, values, others))
 
 
 def is_split_total(repeat: EffectDifference, analysis: Analysis) -> bool:
