@@ -100,6 +100,7 @@ class FaultEvent(NamedTuple):
     seconds: float = 0.0  # the wait that a hurried retry skipped
     # By kind: an adopted task's id, a failed handler's `file:line`, an exception's full name, or `soft` or `hard`.
     # For an injected error, an id that it shares with a library's own retries of the same call.
+    # For an unsupported one, the client and its version, if that is the reason.
     detail: str = ""
 
 

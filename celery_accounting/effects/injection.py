@@ -105,6 +105,7 @@ class Injection:
         self.fault = active.request.fault
         self.site = active.request.site
         self.was_consulted = False
+        self.old_client = ""  # the name and version of a library that is too old to be made to fail
         # The result and the error that the end record follows, if the caller was shown something else.
         self.true_outcome: tuple[Any, BaseException | None] | None = None
         self.end_operation: Callable[[], None] = lambda: None  # writes the end record, before the process is killed
@@ -131,7 +132,7 @@ class Injection:
     def close(self) -> None:
         """Report the fault as unsupported if the watcher never asked for it."""
         if not self.was_consulted and self._active.is_in_force():
-            self._log(FaultEventKind.UNSUPPORTED)
+            self._log(FaultEventKind.UNSUPPORTED, self.old_client)
 
     def _identify_call(self) -> object:
         """Each retry of an HTTP client is another operation, so tag the frame that the application called.

@@ -5,6 +5,7 @@ A fault cuts the connection during one attempt, below the client's `Retry`.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Hashable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -28,7 +29,7 @@ from celery_accounting.effects.integrations.redis_effects import (
     name_key,
 )
 from celery_accounting.effects.lookups import note_change, note_reads
-from celery_accounting.effects.patching import watch_call, wrap
+from celery_accounting.effects.patching import watch_before, watch_call, wrap
 from celery_accounting.effects.queries import note_query
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.effects.recorder import (
@@ -66,6 +67,13 @@ def watch(module: Any) -> None:
         wrap(client_class, "_send_command_parse_response", attempt)
         wrap(module.Pipeline, "_execute_transaction", attempt)
         wrap(module.Pipeline, "_execute_pipeline", attempt)
+    else:
+        watch_before(client_class, "parse_response", _note_old_client)
+
+
+def _note_old_client(*_args: Any, **_options: Any) -> None:
+    if injection := current_injection.get():
+        injection.old_client = f"redis-py {sys.modules['redis'].__version__}"
 
 
 def _read_reply(read: Callable[..., Any], client: Any, /, *args: Any, **options: Any) -> Any:

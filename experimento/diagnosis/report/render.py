@@ -261,6 +261,8 @@ def _advise_proof(code: Exit) -> str:
 
 def _passes_apart_from_skipped_tasks(report: DiagnosisReport) -> bool:
     """Return whether the exit code would be 0 without the note that `--task` left some tasks out."""
+    if report.unreached_points == ():  # nothing was left out, so no fault of those tasks could be made
+        return False
     other_notes = tuple(note for note in report.notes if note.code != "not_crashed")
     return choose_exit_code(replace(report, notes=other_notes)) is Exit.MET
 

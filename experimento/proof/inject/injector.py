@@ -50,8 +50,11 @@ class ErrorInjector(Crasher):
             raise Missed(_("la petición no llegó a este efecto"))
         if point.fault is Fault.ANSWER_LOST:  # SQLite, for example, has no answer to lose
             raise NotInjectable(None)
-        where = cast("NextEffect", point.effect).where
-        raise NotInjectable(Fact.of("uninjectable", lines=f"`{where}`"))
+        line = f"`{cast('NextEffect', point.effect).where}`"
+        old_client = next(event.detail for event in log if event.kind is FaultEventKind.UNSUPPORTED)
+        if old_client:
+            line = _("{line} (usa {client}, y hace falta la versión 4 o posterior)", line=line, client=old_client)
+        raise NotInjectable(Fact.of("uninjectable", lines=line))
 
     def _check_alone(self, point: CrashPoint, probe: Probe) -> None:
         """Raise Missed if only time links a request with its tasks, as behind a relay, and another client is active."""

@@ -83,6 +83,21 @@ def test_other_clients_and_pools_fail_as_after_a_real_cut(tmp_path, version, poo
         assert outcome.stored == len(outcome.effects) == 2
 
 
+@pytest.mark.slow
+def test_a_client_that_is_too_old_to_fail_is_named_with_its_version(tmp_path):
+    with open_bench(tmp_path) as bench, cutting_proxy(urlsplit(bench.constants["REDIS"]).port) as proxy:
+        install_packages(bench, "redis-3")
+        bench.start_worker("-P", "solo")
+        write = make_case(
+            bench, "client.incr('n')", f"import redis\nclient = redis.from_url({bench.constants['REDIS']!r})"
+        )
+        publication = Broker(bench, bench.variables["BROKER_URL"], proxy).make_case("publish()")
+        for case in (write, publication):
+            assert case.inject("refused").stored == 1
+            last_event = bench.read_fault_log()[-1]
+            assert (last_event.kind, last_event.detail) == ("unsupported", "redis-py 3.5.3")
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("call", ["client.incr('n')", "in_loop(lambda client: client.incr('n'))"])
 def test_an_encrypted_connection_is_cut_too(bench, proxy, tmp_path, call):

@@ -297,6 +297,11 @@ def test_a_proof_of_one_task_advises_the_whole_proof(more, is_only_omission):
     assert ("sin `--task`" in text_of(partial)) == is_only_omission
 
 
+def test_a_task_whose_faults_were_all_impossible_is_not_blamed_on_the_task_option():
+    whole = replace(report((), kill()), notes=(Fact.of("not_crashed", tasks="`web`"),), unreached_points=())
+    assert "`--task`" not in text_of(whole)
+
+
 @pytest.mark.parametrize("proofs", [(), (Proof(Trial.BASELINE, "nothing", error="not ready"),)])
 def test_a_proof_of_a_stopped_application_is_never_the_earlier_report(tmp_path, proofs):
     (tmp_path / "a").mkdir()
