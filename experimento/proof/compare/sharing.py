@@ -291,13 +291,18 @@ class Attribution:
             return _Claim.OWN
         if not pattern.links:
             return None
-        marks = pattern.select_marks(entry.piece)
-        own_links = self._rows.values.find_links(marks) & pattern.links
+        own_links = self._rows.values.find_links(pattern.select_marks(entry.piece)) & pattern.links
         if own_links:
             return _claim_own(job, pattern, entry) if own_links == pattern.links else None
         # A request's own task may also write a wrong value, which is nobody's.
+        return _Claim.FOREIGN if self._names_only_other_row(pattern, entry) or not job.party.is_request else None
+
+    def _names_only_other_row(self, pattern: Pattern, entry: _Entry) -> bool:
+        """Return whether a piece has another request's value where the pattern has its own, as in a foreign key."""
+        marks = pattern.select_marks(entry.piece)
+        names_own_row = not self._rows.values.find_links(marks).isdisjoint(pattern.links)
         names_other_row = not self._other_values.find_links(marks).isdisjoint(pattern.links)
-        return _Claim.FOREIGN if names_other_row or not job.party.is_request else None
+        return names_other_row and not names_own_row
 
     def _judge_without_evidence(self, job: _Job, pattern: Pattern, entry: _Entry) -> _Claim:
         """Judge a piece of a job that is not known to have worked both for the request and for another."""
@@ -320,6 +325,10 @@ class Attribution:
         # A sweeper with its own code may skip a usual step, or word a mail in another way.
         sweeps = [entry for job in self._jobs if job.is_sweeping for entry in job.other_code]
         candidates = [(pattern, entry) for entry in sweeps for pattern in self._patterns.list_on_target(entry.piece)]
+        # The same sweep may also serve other requests.
+        candidates = [
+            (pattern, entry) for pattern, entry in candidates if not self._names_only_other_row(pattern, entry)
+        ]
         doubts = list(self._list_unmatched_messages())
         for entry in self._entries:
             if entry.claim is _Claim.UNKNOWN and entry.pattern:

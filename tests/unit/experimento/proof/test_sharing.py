@@ -167,3 +167,10 @@ def test_a_sweepers_own_version_of_a_message_may_be_a_repeat(message, sweep, is_
     share = Attribution(Patterns(baselines, is_prepared=True), acts).find_share(baselines[0].count_sites())
 
     assert any(effect.where == message for _owner, effect in share.doubts) is is_in_doubt
+
+
+@pytest.mark.parametrize(("reported_row", "is_in_doubt"), [(7, True), (6, False)])
+def test_what_a_sweep_does_for_another_request_leaves_no_doubt(reported_row, is_in_doubt):
+    sweep = f"report {reported_row}, mark 6, mark 7"
+
+    assert ("mail?" in find_share({PERIODIC: sweep}, is_identical=False)) is is_in_doubt
