@@ -80,14 +80,16 @@ class JudgedRow:
             return bool(wrong - {label for label, _item in self.truth.effects})
         # One flush of SQLAlchemy's may send several effects to one table.
         groups = (group for size in range(len(wrong)) for group in combinations(wrong, size + 1))
-        return any(effect.count - effect.expected == sum(map(self._count_surplus, group)) for group in groups)
+        return any(self._has_true_count(effect, group) for group in groups)
 
-    def _count_surplus(self, label: str) -> int:
+    def _has_true_count(self, effect: EffectDifference, labels: Sequence[str]) -> bool:
         done, expected = (
-            sum(times for (own, _item), times in effects.items() if own == label)
+            sum(times for (label, _item), times in effects.items() if label in labels)
             for effects in (self.truth.effects, self._source.expected)
         )
-        return done - expected
+        # One INSERT of three rows that ran twice is "twice", and the truth has six rows instead of three.
+        counts_statements = effect.kind == "sql" and effect.expected == 1 and done == effect.count * expected
+        return counts_statements or effect.count - effect.expected == done - expected
 
 
 def list_faults(rows: Sequence[JudgedRow], report: DiagnosisReport, exit_code: int, source: Source) -> list[str]:
