@@ -4,7 +4,7 @@
 """
 
 from collections.abc import Sequence
-from math import ceil, inf
+from math import ceil, exp, inf
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count, decimal, percent
@@ -71,13 +71,27 @@ def _explain_unjudgeable(requirement: Requirement, observations: Observations) -
     return ""
 
 
-def _count_lucky_pairs(observations: Observations, successes: int) -> int:
+def _estimate_stray_chance(requirement: Requirement, observations: Observations) -> float:
+    """Return the chance that an alarm comes in time although the monitor did not notice the fault.
+
+    For an injected fault, this takes the lowest plausible rate of false alarms, so that one or two doubt nothing.
+    """
+    if "own" in observations:
+        return observations["own"]["chance"]
+    hourly_rate = detection.summarize_false_alarms(observations)["low"]
+    if not hourly_rate or requirement.subject == RECOVERY_DETECTION:
+        return 0.0
+    window = requirement.value if requirement.kind is MetricKind.TIME else observations["timeout"]
+    return 1 - exp(-hourly_rate * window / detection.HOUR)
+
+
+def _count_lucky_pairs(requirement: Requirement, observations: Observations, successes: int) -> int:
     """Return how many of the successes a stray alarm may explain.
 
     If such an alarm hides a failure with probability q, each failure that shows stands for q / (1 - q) hidden ones.
     One more is assumed, so that a flawless run is doubted too.
     """
-    chance = observations["own"]["chance"] if "own" in observations else 0.0
+    chance = _estimate_stray_chance(requirement, observations)
     if chance >= 1:
         return successes
     failures = len(observations["repetitions"]) - successes
@@ -85,7 +99,7 @@ def _count_lucky_pairs(observations: Observations, successes: int) -> int:
 
 
 def _explain_luck(observations: Observations) -> str:
-    if observations["own"]["is_by_id"]:
+    if "own" not in observations or observations["own"]["is_by_id"]:
         return _("tantas alarmas son falsas que el monitor pudo acertar por azar")
     return _(
         "el azar podría explicar los aciertos, porque sobran alarmas, o los fallos son pocos o se solapan: "
@@ -140,7 +154,7 @@ def _judge_share(requirement: Requirement, observations: Observations, tested: i
     sightings = detection.select_sightings(observations, requirement.subject)
     total = len(sightings)
     certain, possible = _count_successes(requirement, sightings)
-    lucky = _count_lucky_pairs(observations, certain)
+    lucky = _count_lucky_pairs(requirement, observations, certain)
     interval = Interval(exact(certain - lucky, total).low, exact(possible, total).high)
     verdict = compare_with_target(interval, requirement.share)
     observed: float | None
@@ -191,7 +205,7 @@ def _judge_miss_count(requirement: Requirement, observations: Observations) -> I
     sightings = detection.select_sightings(observations, requirement.subject)
     missed = detection.count_sightings(sightings, "missed")
     seen = detection.count_sightings(sightings, "seen")
-    lucky = _count_lucky_pairs(observations, seen)
+    lucky = _count_lucky_pairs(requirement, observations, seen)
     verdict = decide_count(requirement, missed, len(sightings) - seen + lucky)
     parts = [_describe_misses(sightings), *_describe_late_alarms(observations, sightings)]
     parts += _describe_unobserved(sightings)
