@@ -429,7 +429,7 @@ def _follow_in_application(
     )
     times = collect_end_times(account, task_names).get(request)
     elapsed = format_duration(times[-1] - record.intended) if times else "—"
-    if is_done and is_witnessed and not request_tasks:
+    if is_done and tables.witness and not request_tasks:
         yield True, _("terminada, según los testigos")
     elif is_done:
         total = len(request_tasks)

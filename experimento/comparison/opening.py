@@ -39,7 +39,7 @@ def build_run_opening(
     ]
     return [
         build_procedure([[judged]], fault_name, fault_title),
-        Paragraph([Styled(_quote(" ".join(state_results(judged))), bold=True)]),
+        Paragraph([Styled(_quote(" ".join(state_results(judged, requirements))), bold=True)]),
         *chart,
         Table([_("Requisito"), _("Resultado"), _("Por qué")], rows, is_prose=True),
         Paragraph([f"{note}." for note in list_usual_answers(judged)], Emphasis.NOTE),

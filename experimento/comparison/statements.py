@@ -195,11 +195,12 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     return _(sentence, before=before, after=after)
 
 
-def state_results(judged: JudgedRun) -> list[str]:
+def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:
     """Return a sentence for each main figure of one run: what its monitor detected, and what its clients got."""
     sentences = []
     if list_detections([judged]):
         sentences.append(_("El monitor {what}.", what=_describe_detection([judged])))
+        sentences += _state_late_reports(judged, required)
     if not judged.is_measured:
         return sentences
     has_answers = bool(judged.summary["reported"])
@@ -214,6 +215,17 @@ def state_results(judged: JudgedRun) -> list[str]:
     outage = judged.summary.get("time_without_service")
     if outage and not outage.get("unmeasured"):
         sentences.append(_("Tiempo sin servicio para los clientes: {time}.", time=_describe_outages([judged])))
+    return sentences
+
+
+def _state_late_reports(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:
+    """Say how many reports missed a required time, since "detected 10 of 10" alone reads as a success."""
+    times = [repetition["detection"] for repetition in judged.summary["detection"]["repetitions"]]
+    sentences = []
+    for limit in sorted({item.value for item in required if item.subject == requirements.DETECTION}):
+        if late := sum(time is not None and time > limit for time in times):
+            values = {"n": count(late), "time": format_duration(limit)}
+            sentences.append(_("Avisos que tardaron más de {time}: {n}.", **values))
     return sentences
 
 

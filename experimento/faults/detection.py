@@ -309,8 +309,8 @@ def open_log(log: str, command: str, folder: Path, patterns: StatePatterns) -> S
         raise SuiteError(files.describe_error(exc)) from exc
 
 
-def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool, str]:
-    """Read the monitor of an experiment file for a moment. Return whether an experiment could start, and a message."""
+def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool | None, str]:
+    """Read a file's monitor for a moment. Return whether an experiment could start (None: unsure), and a message."""
     other_system = None if scope.system and scope.system.is_suite else scope.system
     faults = [fault for fault in list_faults(other_system).values() if {"process", "component"} & set(fault.arguments)]
     faults = [fault for fault in faults if not fault.is_own]
@@ -330,6 +330,15 @@ def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[b
         return False, describe_obstacle({"code": "already_down", "detail": observer.down_text})
     if missing := _find_missing_key(scope, faults):
         return False, missing
+    return _describe_readable_source(source, observer)
+
+
+def _describe_readable_source(source: Source, observer: StateObserver) -> tuple[bool | None, str]:
+    """Doubt a log in which no line says "up". Its monitor may have died with "Address already in use"."""
+    is_log = isinstance(source, MonitorLogFile | LogCommand)
+    if is_log and observer.shows_up and observer.last_text and not observer.has_said_up:
+        doubt = _("aún no coincide ninguna línea; la última: {line}", line=observer.last_text)
+        return None, f"{source.name}: {doubt}"
     return True, _("{source}: se puede leer", source=source.name)
 
 

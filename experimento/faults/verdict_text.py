@@ -202,9 +202,22 @@ def explain_requirement(item: RequirementResult, summary: Summary) -> str:
             return _explain_masking(item, summary)
         if item["more"]:  # the number of further requests that would decide
             return f"{item['reason']}; {_advise_more_requests(summary)}"
+    reason = item["reason"]
     if detection := summary.get("detection"):  # why the repetitions stopped early has a line of its own
-        return item["reason"].removesuffix(f"; {detection['stopped']}")
-    return item["reason"]
+        reason = reason.removesuffix(f"; {detection['stopped']}")
+    if _may_dilute_fault(item, summary):
+        advice = N_("una carga más larga diluye el fallo: para juzgar solo ese periodo, exija «masked»")
+        return f"{reason}; {_(advice)}"
+    return reason
+
+
+def _may_dilute_fault(item: RequirementResult, summary: Summary) -> bool:
+    """Return whether more requests would decide `service` only because the fault would weigh less among them."""
+    is_undecided = item["subject"] == "service" and item["verdict"] == Verdict.INCONCLUSIVE
+    masked = summary.get("masked")
+    if any(other["subject"] == MASKED for other in summary["requirements"]):
+        return False
+    return is_undecided and masked is not None and masked["good"] < item["target"] * masked["total"]
 
 
 def _explain_masking(item: RequirementResult, summary: Summary) -> str:

@@ -111,7 +111,7 @@ def judge_requirements(
         if renewals and item["subject"] in (GET, END_TO_END):
             item["reason"] += f"; {renewals}"
         if borderline and item["subject"] == "service":
-            item["reason"] += "; " + _("de {n} no se sabe si terminaron a tiempo", n=count(borderline))
+            item["reason"] += "; " + _("otras que quizá terminaron a tiempo: {n}", n=count(borderline))
         if resolution and item["subject"] in ("service", FAILED, END_TO_END):
             item["reason"] += f"; {resolution}"
         if "advice" in item:

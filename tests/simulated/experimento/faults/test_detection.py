@@ -4,11 +4,13 @@ import json
 import re
 from dataclasses import replace
 from itertools import pairwise
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import scipy  # loads `stats` on first use
 
+from experimento.comparison.statements import state_results
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detection import estimate_end, estimate_min_seconds
 from experimento.faults.experiment import FaultLoad, RepeatPlan
@@ -353,3 +355,25 @@ def test_alarms_that_follow_each_undo_are_said_to_be_late(up):
     assert (misses["verdict"], misses["observed"], false_alarms["verdict"]) == ("not_met", 6, "met")
     assert "en 6 de ellos la alarma llegó tarde" in misses["reason"]
     assert "nada coincidió" not in formats.render(summary, "html")
+
+
+@pytest.mark.parametrize(
+    ("alarms", "seconds", "verdict"), [(7, 6, "inconclusive"), (1, 6, "met"), (7, 600, "met"), (0, 1, "met")]
+)
+def test_a_monitor_that_alarms_all_the_time_proves_no_detection(alarms, seconds, verdict):
+    observations = SimulatedMonitor().observe(72, poll=50_000)
+    observations["false_alarms"] = [{"at": index, "cleared": index + 1} for index in range(alarms)]
+    observations["healthy"] = seconds * SECOND
+
+    summary = summary_of(observations, "detection_p95<3.1s", "misses==0", "misses<5%")
+
+    assert set(verdicts(summary).values()) == {verdict}
+    assert all(("por azar" in item["reason"]) == (verdict != "met") for item in summary["requirements"])
+
+
+@pytest.mark.parametrize(("limit", "sentences"), [("1.5s", ["Avisos que tardaron más de 1,50\u202fs: 6."]), ("5s", [])])
+def test_the_headline_counts_the_reports_that_missed_the_required_time(limit, sentences):
+    text = f"detection_p95<{limit}"
+    summary = summary_of(SimulatedMonitor().observe(6, poll=50_000), text)
+    judged = SimpleNamespace(summary=summary, is_measured=False)
+    assert state_results(judged, [parse_requirement(text)])[1:] == sentences

@@ -25,7 +25,7 @@ from experimento.faults.outcome import FaultResult, find_longest_wait, list_shor
 from experimento.faults.runner import FaultRun
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, load_described_system
-from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
+from experimento.faults.verdict_text import describe_verdict, explain_requirement, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
@@ -366,3 +366,15 @@ def test_a_services_file_adds_its_processes_and_their_faults_to_the_temporary_su
     assert program == ("experimento", "up", "--services", str(file))
     for option in ("--here", "--stock"):
         assert "es para la suite temporal" in CliRunner().invoke(faults.command, [*words, option]).output
+
+
+@pytest.mark.parametrize(
+    ("verdict", "served_in_fault", "is_advised"),
+    [("inconclusive", 9, True), ("inconclusive", 40, False), ("not_met", 9, False)],
+)
+def test_an_undecided_share_of_the_whole_load_warns_that_more_requests_dilute_the_fault(
+    verdict, served_in_fault, is_advised
+):
+    item = {"subject": "service", "verdict": verdict, "target": 0.95, "reason": "269 de 300 servidas"}
+    summary = {"requirements": [item], "masked": {"good": served_in_fault, "total": 40}}
+    assert ("diluye el fallo" in explain_requirement(item, summary)) == is_advised

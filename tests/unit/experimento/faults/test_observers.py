@@ -171,6 +171,7 @@ def test_an_incomplete_monitor_table_is_refused(table, message):
         (None, False, "no se pudo leer"),
         ("db UP\ndb DOWN\n", False, "por caído"),
         ("db DOWN\ndb UP\n", True, "se puede leer"),
+        ("Address already in use\n", None, "la última: Address already in use"),
     ],
 )
 def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, content, passed, message):
