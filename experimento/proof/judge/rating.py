@@ -37,7 +37,8 @@ def rate_verdict(verdict: TrialVerdict, analysis: Analysis, usual: UsualRequest 
     """Return a verdict with the rating of each harm, and of whatever it leaves undecided."""
     occasion = _find_trial_occasion(analysis.evidence, usual)
     harms = [replace(harm, rating=_rate_harm(harm, occasion, analysis, usual)) for harm in verdict.harms]
-    if any(effect.doubt is Doubt.UNTRIED_CLAIM for effect in verdict.effects):
+    has_untried_claim = any(effect.doubt is Doubt.UNTRIED_CLAIM for effect in verdict.effects)
+    if has_untried_claim or not analysis.evidence.has_ended:  # the work may be stuck
         occasion = _find_occasion_if_stuck(occasion, analysis, usual)
     doubt_rating = Rating(occasion, _find_possible_damage(verdict.effects, analysis, usual))
     worst_case = rate_verdict(verdict.worst_case, analysis, usual) if verdict.worst_case else None

@@ -240,10 +240,10 @@ class Probe(RequestLog):
             return -math.inf
         may_loop = waited > self._system.tables.require.deadline and self._is_repeating()
         seconds_left = self._time_limits.choose_trial_limit(self.hurried_retries) - self._followed_seconds
-        if may_loop and not self.hurried_retries:  # those end by their number
+        if may_loop:
             # This wait is announced, and it may outlast the trial's limit to see a claim lapse.
-            may_give_up = self.was_crashed and bool(self.trace.events(Kind.RETRIED))
-            limit = self._time_limits.choose_loop_limit(self.operations, may_give_up=may_give_up)
+            may_give_up = self.was_crashed and not self.hurried_retries and bool(self.trace.events(Kind.RETRIED))
+            limit = self._time_limits.choose_loop_limit(self.operations, self.hurried_retries, may_give_up=may_give_up)
             if limit - waited > _LONG_WAIT:
                 self._announce_wait(math.ceil(limit), is_relay=False)
             self.is_looping = waited > limit
@@ -252,12 +252,13 @@ class Probe(RequestLog):
         return seconds_left
 
     def _is_repeating(self) -> bool:
-        """Return whether a task is still being published or delivered, after more runs than a redelivery explains."""
+        """Return whether a task is still being published or delivered, after more runs than its fault explains."""
         usual = self._time_limits.usual
         usual_runs = usual.runs if usual else Counter[str]()
         starts = self.trace.events(Kind.STARTED)
         runs = Counter(start.name for start in starts)
-        frequent_tasks = {name for name, count in runs.items() if count > _MAX_PASSES * (usual_runs[name] or 1)}
+        passes = _MAX_PASSES * (1 + self.hurried_retries)  # those retries end by their number
+        frequent_tasks = {name for name, count in runs.items() if count > passes * (usual_runs[name] or 1)}
         latest = [event for event in self.events[-_EVENTS_PER_TURN:] if event.name in frequent_tasks]
         if any(event.kind == Kind.PUBLISHED for event in latest):
             return True

@@ -43,12 +43,12 @@ class TimeLimits:
             return _FIRST_REQUEST_FACTOR * allowance
         return (_SLOWDOWN + hurried_retries) * self._request_seconds + allowance
 
-    def choose_loop_limit(self, operations: Sequence[Operation], *, may_give_up: bool) -> float:
+    def choose_loop_limit(self, operations: Sequence[Operation], hurried_retries: int, *, may_give_up: bool) -> float:
         """Return the seconds for which a request may loop, after it has had these operations.
 
         With `may_give_up`, its task is using `retry`, whose limit usually ends it with a failure.
         """
-        seconds = self._deadline + _SLOWDOWN * self._request_seconds
+        seconds = self._deadline + (_SLOWDOWN + hurried_retries) * self._request_seconds
         if self.usual:
             seconds += max(measure_claims(operations, self.usual), self._claims_lapse_at - time.monotonic())
         if may_give_up or not self.usual:

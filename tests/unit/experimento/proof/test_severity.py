@@ -17,7 +17,7 @@ from experimento.proof.judge.held_claims import blame_held_locks
 from experimento.proof.judge.model import TrialVerdict
 from experimento.proof.judge.occasion import can_be_high, find_occasion
 from experimento.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
-from experimento.proof.model.evidence import Observation
+from experimento.proof.model.evidence import Evidence, Observation
 from experimento.proof.model.harm import Harm, HarmKind
 from experimento.proof.model.points import CrashPoint, NextEffect
 from experimento.proof.model.steps import CrashStep
@@ -139,6 +139,16 @@ def test_a_stuck_claim_is_low_only_if_its_handler_met_the_broken_connection(kind
 
     row = judge_trial(evidence, usual)
     assert (row.error.outcome, row.diagnoses[0]["severity"]) == ("stuck", severity)
+
+
+@pytest.mark.parametrize(("effects", "severity"), [([STARTED, LOG, DONE], "high"), ([STARTED, DONE, LOG], "low")])
+def test_a_request_that_never_ends_after_an_error_under_its_claim_may_be_high(effects, severity):
+    evidence, usual = make_trial(effects, [STARTED], Trial.TASK_ERROR)
+    crash = replace(evidence.crash, point=make_point(LOG, Fault.REFUSED))
+
+    row = judge_trial(Evidence(crash, "request", has_ended=False), usual)
+
+    assert (row.is_undecided or row.is_unexamined, row.doubt_rating.severity) == (True, severity)
 
 
 def test_a_loop_of_quick_turns_is_one_long_stretch():

@@ -125,6 +125,11 @@ def hand_back(_turn):
     return [(kind, "own", TASK, detail) for kind, detail in [*RUN, (Kind.REJECTED, REQUEUED)]]
 
 
+def retry_and_hand_back(turn):
+    first_run = [(kind, "own", TASK, detail) for kind, detail in [*RUN, (Kind.RETRIED, "OperationalError")]]
+    return hand_back(turn) if turn else first_run
+
+
 def kill_own_process(_turn):
     return [(kind, "own", TASK, detail) for kind, detail in RUN]
 
@@ -150,7 +155,7 @@ def follow_application(follower, clock, tmp_path, monkeypatch):
     numbers = count(1)
     began = clock.now
 
-    def follow(make_turn, pause, condition=lambda: False):
+    def follow(make_turn, pause, condition=lambda: False, hurried_retries=0):
         def has_ended():
             turn, phase = divmod(round(clock.now - began), pause)
             with (tmp_path / "journal" / "host.1.tsv").open("ab") as journal:
@@ -162,6 +167,8 @@ def follow_application(follower, clock, tmp_path, monkeypatch):
         (tmp_path / "journal" / "host.1.tsv").touch()
         with follower.make_observer() as request:
             request.mark_response("own")
+            request.hurried_retries = hurried_retries
+            request.operations_before_fault = 0 if hurried_retries else None
             return request, request.wait(has_ended)
 
     return follow
@@ -192,6 +199,17 @@ def test_every_application_is_left_within_the_limit_with_a_line_each_minute(
     assert (has_ended, request.is_looping, request.is_overdue) == (False, is_looping, is_overdue)
     assert clock.now - began <= (DEADLINE + 3 * NORMAL if is_looping else LIMIT) + 1
     assert all(later - earlier <= 61 for earlier, later in pairwise([began, *reminders, clock.now]))
+
+
+def test_a_loop_that_follows_a_hurried_retry_is_noticed_too(follower, follow_application, clock):
+    follower.time_limits.note_request(NORMAL)
+    _evidence, follower.time_limits.usual = make_trial([call("mail", "smtp")], [])
+    began = clock.now
+
+    request, _has_ended = follow_application(retry_and_hand_back, pause=1, hurried_retries=1)
+
+    assert request.is_looping
+    assert clock.now - began <= DEADLINE + 4 * NORMAL + 1
 
 
 @pytest.mark.parametrize("normal", [0, 2 * LONGEST], ids=["first request", "trial"])
