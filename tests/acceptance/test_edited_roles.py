@@ -190,6 +190,7 @@ def test_a_mistake_around_the_tasks_is_not_blamed_on_a_command(terminals, *, rol
     finally:
         path.write_text(original)
         terminals.restart(role)
+        wait_until(lambda: "-Q" not in terminals.read_status(), 60)  # a killed worker stays listed for a moment
     advice = output.rpartition("Veredicto:")[2]
     assert message in advice
     assert not re.search("--url|-Q", advice)
