@@ -44,11 +44,11 @@ def test_cancelling_ends_an_asynchronous_command(tmp_path):
 
 def test_killing_descendants_spares_what_a_finished_command_left_running():
     """So Ctrl-C on Windows keeps the server that an earlier `undo` started."""
-    script = "(sleep 600 >/dev/null & echo $!); sleep 600"
+    script = "(sleep 600 >/dev/null & echo $!); echo the subshell has exited; sleep 600"
     with shell.running_command(script, stdout=PIPE) as process:
         server = psutil.Process(int(process.stdout.readline()))
         try:
-            wait_until(lambda: psutil.Process(process.pid) not in server.parents(), 30)
+            assert process.stdout.readline() == b"the subshell has exited\n"
             shell.kill_descendants(process.pid)
             assert process.communicate(timeout=30)[0] == b""
             assert server.status() not in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
