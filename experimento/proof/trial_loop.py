@@ -220,6 +220,7 @@ class TrialLoop:
                 self._sharing_by_row[position] = () if row.point in swept else self._get_known_sharing()
 
     def _make_crash(self, crasher: Crasher, point: CrashPoint) -> CrashRow:
+        self._follower.time_limits.begin_trial()
         try:
             evidence = crasher.crash(point)
         except LockedOut:
@@ -258,6 +259,7 @@ class TrialLoop:
         crasher = load_crasher(point.trial)(context)
         for _repeat in range(_CONFIRMATIONS):
             first_new = len(uncrashed.requests)
+            self._follower.time_limits.begin_trial()
             if crasher.crash(point).why:
                 return
             self._follower.check_next_request()

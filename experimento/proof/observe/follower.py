@@ -392,6 +392,7 @@ class Follower:
 
         undecided = 0
         for _try in range(max_requests):
+            self.time_limits.begin_trial()
             request, probe = self._follow_once(finds_siblings=finds_siblings, start_timeout=start_timeout)
             if request.has_ended_well:
                 break

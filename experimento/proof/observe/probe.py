@@ -205,6 +205,7 @@ class Probe(RequestLog):
             waited += step
             if seconds is None:
                 self._followed_seconds += step
+                self._time_limits.trial_seconds += step
                 elapsed = min(waited, self.silence)
                 limit = self._choose_silence_limit(elapsed)
                 seconds_left = self._count_seconds_left(waited)
@@ -215,8 +216,8 @@ class Probe(RequestLog):
             if elapsed > limit or seconds_left < 0:
                 return False
             if elapsed > _LONG_WAIT:
-                self._announce_wait(limit, is_relay=is_relay)
                 seconds_left = min(seconds_left, limit - elapsed)  # if the silence goes on, it ends the wait sooner
+                self._announce_wait(min(limit, math.ceil(elapsed + seconds_left)), is_relay=is_relay)
             self._unreported_seconds += step
             if self._unreported_seconds >= REMINDER_INTERVAL:
                 self._unreported_seconds = 0.0
@@ -239,7 +240,8 @@ class Probe(RequestLog):
         if self.is_looping or self.is_overdue:
             return -math.inf
         may_loop = waited > self._system.tables.require.deadline and self._is_repeating()
-        seconds_left = self._time_limits.choose_trial_limit(self.hurried_retries) - self._followed_seconds
+        trial_limit = self._time_limits.choose_trial_limit(self._followed_seconds, self.hurried_retries)
+        seconds_left = trial_limit - self._followed_seconds
         if may_loop:
             # This wait is announced, and it may outlast the trial's limit to see a claim lapse.
             may_give_up = self.was_crashed and not self.hurried_retries and bool(self.trace.events(Kind.RETRIED))

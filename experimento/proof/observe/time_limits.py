@@ -27,6 +27,10 @@ class TimeLimits:
         self._request_seconds = 0.0  # the longest that a request without a fault has taken
         self._claims_lapse_at = 0.0  # on the monotonic clock
         self.usual: UsualRequest | None = None  # None until effects are recorded
+        self.trial_seconds = 0.0  # for which all the requests of the current trial have been followed
+
+    def begin_trial(self) -> None:
+        self.trial_seconds = 0.0
 
     def note_request(self, seconds: float) -> None:
         self._request_seconds = max(self._request_seconds, seconds)
@@ -36,12 +40,18 @@ class TimeLimits:
         if self.usual:
             self._claims_lapse_at = time.monotonic() + measure_claims(operations, self.usual)
 
-    def choose_trial_limit(self, hurried_retries: int) -> float:
-        """Return the seconds for which a request is followed in all. Each hurried retry may repeat its work."""
+    def choose_trial_limit(self, own_seconds: float, hurried_retries: int) -> float:
+        """Return the seconds for which a request is followed in all, of which it has had `own_seconds`.
+
+        A trial's requests share one allowance. If a crashed task sleeps through it, the request that checks the
+        application afterwards only gets the deadline, besides the time for its work, which each retry may repeat.
+        """
         allowance = max(_GENEROUS, self._task_seconds)
         if not self._request_seconds:
             return _FIRST_REQUEST_FACTOR * allowance
-        return (_SLOWDOWN + hurried_retries) * self._request_seconds + allowance
+        others_seconds = max(0.0, self.trial_seconds - own_seconds)
+        allowance_left = max(self._deadline, allowance - others_seconds)
+        return (_SLOWDOWN + hurried_retries) * self._request_seconds + allowance_left
 
     def choose_loop_limit(self, operations: Sequence[Operation], hurried_retries: int, *, may_give_up: bool) -> float:
         """Return the seconds for which a request may loop, after it has had these operations.

@@ -8,7 +8,6 @@ import psutil
 import pytest
 
 from comun import shell
-from tests.support.waiting import wait_until
 
 # The grandchild inherits the pipe, so the output ends only when both have ended.
 CHILD = "import time; print(1, flush=True); time.sleep(600)"

@@ -201,6 +201,22 @@ def test_every_application_is_left_within_the_limit_with_a_line_each_minute(
     assert all(later - earlier <= 61 for earlier, later in pairwise([began, *reminders, clock.now]))
 
 
+@pytest.mark.parametrize(("is_new_trial", "seconds"), [(False, 3 * NORMAL + DEADLINE), (True, LONGEST)])
+def test_the_requests_of_one_trial_share_its_limit(
+    *, follower, follow_application, clock, limits, is_new_trial, seconds
+):
+    follower.time_limits.note_request(NORMAL)
+    follow_application(hang, pause=1)
+    if is_new_trial:
+        follower.time_limits.begin_trial()
+    began = clock.now
+
+    follow_application(lambda _turn: [] if clock.now > began else hang(0), pause=1)
+
+    assert clock.now - began == pytest.approx(seconds, abs=2)
+    assert limits == pytest.approx([LONGEST, seconds], abs=2)
+
+
 def test_a_loop_that_follows_a_hurried_retry_is_noticed_too(follower, follow_application, clock):
     follower.time_limits.note_request(NORMAL)
     _evidence, follower.time_limits.usual = make_trial([call("mail", "smtp")], [])
