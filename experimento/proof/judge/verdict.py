@@ -28,7 +28,7 @@ from experimento.proof.judge.totals import add_partial_totals
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.harm import Harm, HarmKind, share_missing_effects
 from experimento.proof.model.points import Doubt, EffectDifference, RequestEffect
-from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorResult, choose_worst
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult, choose_worst
 from experimento.proof.model.severity import Occasion, Rating
 
 
@@ -214,7 +214,9 @@ def _describe_error(verdict: TrialVerdict, evidence: Evidence, usual: UsualReque
     outcome = verdict.kind.error_outcome
     if outcome is None or usual is None:
         return None
-    attempts = max(evidence.failed_attempts, MAX_ATTEMPTS) if evidence.is_endless else evidence.failed_attempts
+    attempts = evidence.failed_attempts
+    if outcome is ErrorOutcome.ENDLESS:  # that row counts the retries, also those in which nothing was made to fail
+        attempts = max(attempts, MAX_ATTEMPTS)
     left = tuple(usual.describe_effects(verdict.left))
     return ErrorResult(
         outcome,

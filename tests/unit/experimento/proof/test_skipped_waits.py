@@ -7,7 +7,7 @@ import pytest
 
 from celery_accounting.effects.record import Action
 from celery_accounting.event import Event, Kind
-from celery_accounting.faults import FaultEvent, FaultEventKind
+from celery_accounting.faults import MAX_HURRIED, FaultEvent, FaultEventKind
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.trials import Trial
 from experimento.proof.estimate import describe_countdowns
@@ -16,7 +16,7 @@ from experimento.proof.judge.uncrashed import UncrashedRequest
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import RequestState
 from experimento.proof.model.points import BASELINE
-from experimento.proof.model.row import CrashOutcome, CrashRow
+from experimento.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome
 from experimento.proof.observe.leftovers import Mix
 from experimento.proof.observe.relays import RelaySearch
 from experimento.proof.results import ProofResults
@@ -104,6 +104,19 @@ def test_a_hurried_retry_may_meet_an_expired_lock_also_after_the_retries_of_a_li
     evidence = replace(evidence, fault_log=[*outage, FaultEvent("", FaultEventKind.HURRIED, seconds=180)])
 
     assert judge_trial(evidence, usual).outcome is CrashOutcome.UNKNOWN
+
+
+def test_a_task_that_keeps_publishing_itself_after_one_error_has_one_failed_attempt():
+    lock = call("redis", "SET lock:*", Action.SET)
+    unlock = call("redis", "DEL lock:*", Action.REMOVE, line=3)._replace(item=lock.item)
+    charge = call("http", "POST bank/orders", line=2)
+    evidence, usual = make_trial([lock, charge, unlock, call("mail", "smtp", line=4)], [lock], Trial.TASK_ERROR)
+    hurried_runs = [FaultEvent("", FaultEventKind.HURRIED, seconds=1)] * MAX_HURRIED
+    evidence = replace(evidence, fault_log=[FaultEvent("", FaultEventKind.INJECTED), *hurried_runs])
+
+    error = judge_trial(evidence, usual).error
+
+    assert (error.outcome, error.attempts) == (ErrorOutcome.STUCK, 1)
 
 
 def test_a_trial_that_reaches_its_limit_is_undecided_and_sends_no_further_request(context):
