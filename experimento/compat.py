@@ -1,4 +1,4 @@
-"""Released functions that the suite no longer uses, or that have other arguments. Only `aliases.txt` leads here."""
+"""Released names that the suite no longer uses, or that have other arguments. Only `aliases.txt` leads here."""
 
 from collections.abc import Sequence
 from functools import cache
@@ -32,6 +32,12 @@ from experimento.system.suite import load_suite_system
 from experimento.workload.run import FinishedRun, RunSpec, conclude_run
 
 _FIRST_FIELDS = ("model", "timeout", "settle", "requirements", "until_decided")  # after `url`, in their order
+
+SHARES = ("service", "reported")
+COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
+MASKED = "masked"
+OF_MONITOR = ("detection", "recovery_detection", "misses", "false_alarms")
+DETECTION, RECOVERY_DETECTION, MISSES, FALSE_ALARMS = OF_MONITOR
 
 
 class Order(RunSpec):

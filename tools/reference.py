@@ -1,4 +1,4 @@
-"""`make tables`: write the manual's tables of settings, keys, causes and commands from the code, in both languages.
+"""`make tables`: write the manual's tables of settings, keys, causes, commands and measures, in both languages.
 
 A page holds a table between the lines `<!-- generated: NAME -->` and `<!-- end -->`. Names and defaults come from the
 code, and reference.toml has the descriptions that the code lacks.
@@ -24,6 +24,7 @@ from comun.i18n.language import _
 from comun.installation import WORK_DIR
 from experimento.__main__ import PURPOSES
 from experimento.causes.catalogue import Diagnosis
+from experimento.stats.metrics import Metric
 from experimento.supervision import shipped_code
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import Experiment
@@ -152,6 +153,16 @@ def render_diagnoses() -> str:
     return render_table("diagnoses", (("; ".join(names), *advice) for advice, names in causes.items()))
 
 
+def render_requirements() -> str:
+    """Return the examples of the metrics that each row is about. Its description may name similar ones instead."""
+    rows = {codes: text[language.current()] for codes, text in load_texts()["requirements"].items()}
+    described = {*" ".join(rows).split(), *re.findall(r"`(\w+)`", " ".join(rows.values()))}
+    if missing := sorted(metric.value for metric in Metric if metric not in described):
+        raise ValueError(f"tools/reference.toml: missing {missing} under [requirements]")
+    examples = (", ".join(f"`{Metric(code).spec.example}`" for code in codes.split()) for codes in rows)
+    return render_table("requirements", zip(examples, rows.values(), strict=True))
+
+
 TABLES = {
     "settings": render_settings,
     "target-keys": render_target_keys,
@@ -159,6 +170,7 @@ TABLES = {
     "target-causes": lambda: render_table("causes", ((f"`{code.value}`", _(code.text)) for code in Code)),
     "diagnoses": render_diagnoses,
     "commands": render_commands,
+    "requirements": render_requirements,
 }
 
 

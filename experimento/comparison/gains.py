@@ -25,24 +25,14 @@ from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings
 from experimento.runs.edits import warn_of_edits_during_load
 from experimento.stats.intervals import Flags, ShareSample, binomial_p_value, bound_rise
-from experimento.stats.requirements import FAILED, TIME_WITHOUT_SERVICE, MetricKind, Requirement
+from experimento.stats.metrics import Benefit
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import estimate_rate
 
 _ALPHA = 0.005  # the chance of a gain by luck, for each figure
 _DOUBTFUL_CHANCE = 0.25  # with stray alarms this likely to hide a miss, fewer misses are no gain
 _CLEAR_FACTOR = 2  # one outage against one: a restart's time varies by itself, but hardly this much
 _CLEAR_MARGIN = 300_000  # microseconds, likewise
-
-
-class Benefit(Enum):
-    """What a tactic can improve."""
-
-    MASKING = auto()  # the share of good requests during the fault
-    DETECTION = auto()  # the monitor's time to detect, misses and false alarms
-    RECOVERY = auto()  # the time without service
-    SHARE = auto()  # the share of good requests, in a load without a fault
-    LATENCY = auto()  # the share within a requirement's limit
-    COUNT = auto()  # such as the lost requests
 
 
 class Obstacle(Enum):
@@ -121,17 +111,16 @@ def has_better_verdict(test: JudgedSides) -> bool:
 
 def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | None:
     """Return None if some run lacks the requirement's figure."""
-    if requirement.of_monitor:
-        return Benefit.DETECTION if all(_list_detection_times(side) for side in test.sides) else None
+    benefit = requirement.metric.spec.benefit
+    if benefit is Benefit.DETECTION:
+        return benefit if all(_list_detection_times(side) for side in test.sides) else None
     if not test.has_load:
         return None
-    if requirement.subject == TIME_WITHOUT_SERVICE:
-        return Benefit.RECOVERY if all("time_without_service" in run.summary for run in test.runs) else None
-    if requirement.kind is MetricKind.SHARE or requirement.subject == FAILED:
-        return Benefit.MASKING if test.has_faults else Benefit.SHARE
-    if not all(requirement.text in judged.results for judged in test.runs):
-        return None
-    return Benefit.LATENCY if requirement.kind is MetricKind.TIME else Benefit.COUNT
+    if benefit is Benefit.RECOVERY:
+        return benefit if all("time_without_service" in run.summary for run in test.runs) else None
+    if benefit is Benefit.SHARE:
+        return Benefit.MASKING if test.has_faults else benefit
+    return benefit if all(requirement.text in judged.results for judged in test.runs) else None
 
 
 def _has_outages(test: JudgedSides) -> bool:

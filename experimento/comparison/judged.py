@@ -21,7 +21,8 @@ from experimento.reports.run_report import get_headline
 from experimento.reports.timeline_plot import FaultSpan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import ALPHA, Flags, ShareSample, bound_rise
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.metrics import Benefit
+from experimento.stats.requirements import Requirement
 
 _WORST_FIRST = (Exit.BROKEN, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.MET)
 _SIMILAR = 1.2  # the most by which one time may exceed another of the same test
@@ -225,5 +226,4 @@ def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -
 
 def _can_judge(requirement: Requirement, measures: Measures) -> bool:
     """Return False for a limit on the time of a hop that this run does not have."""
-    is_latency = requirement.kind is MetricKind.TIME and not requirement.needs_fault
-    return not is_latency or requirement.subject in measures.stages
+    return requirement.metric.spec.benefit is not Benefit.LATENCY or requirement.subject in measures.stages

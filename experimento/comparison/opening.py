@@ -21,7 +21,8 @@ from experimento.output.document import (
     join,
 )
 from experimento.reports.judge_folder import read_requirements
-from experimento.stats.requirements import MASKED, Requirement
+from experimento.stats.metrics import Metric
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
 
 Row = Sequence[Text]
@@ -86,7 +87,7 @@ def _format_requirement(text: str, side: Side) -> Text:
 def list_usual_answers(judged: JudgedRun) -> list[str]:
     """Say why `masked` exceeds the share of `Disponible`, as 9 % does 3 % for the same requests."""
     shares = judged.summary.get("masked", {}).get("unavailable")
-    is_shown = any(result["subject"] == MASKED for result in judged.results.values())
+    is_shown = any(result["subject"] == Metric.MASKED for result in judged.results.values())
     if not (is_shown and shares and shares["usual"] and shares["during"]):
         return []
     sentence = N_("«masked» supera la cifra de «Disponible», porque descuenta el {usual} habitual de «No disponible»")

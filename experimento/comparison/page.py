@@ -15,7 +15,7 @@ from comun.i18n.language import N_, _
 from experimento.comparison import report
 from experimento.comparison.comparability import is_suite_tested
 from experimento.comparison.differences import Difference, list_used_entries
-from experimento.comparison.gains import Benefit, Gain, Obstacle, has_better_verdict, list_gains
+from experimento.comparison.gains import Gain, Obstacle, has_better_verdict, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.opening import Row, build_procedure, label_text, list_requirement_rows, list_usual_answers
 from experimento.comparison.statements import (
@@ -69,7 +69,7 @@ from experimento.reports.value_counts import tabulate_during_faults
 from experimento.runs.edits import has_code_beside_roles, list_edits, warn_of_edits_during_load
 from experimento.runs.latency import CLIENT_STAGES, PERCENTILES
 from experimento.stats.formatting import format_duration
-from experimento.stats.requirements import MASKED
+from experimento.stats.metrics import Benefit, Metric
 from experimento.stats.verdict import Verdict
 
 _SIDE_TITLES = (N_("Antes"), N_("Después"))
@@ -393,7 +393,7 @@ def _iter_limits(test: JudgedSides) -> Iterator[Text]:
 def _list_possible_rises(judged: JudgedRun) -> list[str]:
     """Return what a pass of `masked` leaves open."""
     shares = judged.summary.get("masked", {}).get("unavailable")
-    verdicts = [result["verdict"] for result in judged.summary["requirements"] if result["subject"] == MASKED]
+    verdicts = [result["verdict"] for result in judged.summary["requirements"] if result["subject"] == Metric.MASKED]
     if not (shares and Verdict.MET in verdicts):
         return []
     observed = wording.explain_added_answers(shares)

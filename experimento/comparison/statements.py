@@ -6,26 +6,18 @@ from statistics import fmean, median_low
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.comparison.gains import (
-    Benefit,
-    Gain,
-    Obstacle,
-    list_detections,
-    list_outage_times,
-    select_exposed,
-)
+from experimento.comparison.gains import Gain, Obstacle, list_detections, list_outage_times, select_exposed
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.judging import flag_within_limit
 from experimento.reports.detection import describe_fault_source, describe_source
 from experimento.runs.file_entries import read_entries
-from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.models import RunPlan
-from experimento.stats import requirements
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.metrics import Benefit, Metric, MetricKind
+from experimento.stats.requirements import Requirement
 
 _OBSTACLES = {
     Obstacle.OTHER_TEST: N_("también cambió la prueba"),
@@ -34,41 +26,14 @@ _OBSTACLES = {
     Obstacle.OTHER_HOLD: N_("el fallo no se mantuvo el mismo tiempo"),
     Obstacle.DOUBTFUL_RUN: N_("alguna ejecución deja dudas"),
 }
-_SHARE_REQUIREMENTS = {
-    "service": N_("Se sirve al menos el {share} de las peticiones"),
-    "reported": N_("Al menos el {share} de las respuestas es «Disponible»"),
-    requirements.MASKED: N_("Al menos el {share} de las peticiones no nota el fallo"),
-}
-_TIME_REQUIREMENTS = {
-    GET: N_("El {share} de las peticiones se responde en menos de {time}"),
-    END_TO_END: N_("El {share} de las peticiones termina en menos de {time}"),
-    requirements.DETECTION: N_("El monitor avisa del {share} de los fallos en menos de {time}"),
-    requirements.RECOVERY_DETECTION: N_("El monitor avisa del {share} de las recuperaciones en menos de {time}"),
-    requirements.TIME_WITHOUT_SERVICE: N_("Los clientes están sin servicio menos de {time}"),
-}
-_COUNTED = {
-    requirements.FAILED: N_("Peticiones sin servir"),
-    requirements.MISSES: N_("Fallos que el monitor no detecta"),
-    requirements.FALSE_ALARMS: N_("Falsas alarmas"),
-    "lost": N_("Peticiones aceptadas que se pierden"),
-    "duplicated": N_("Peticiones que se procesan dos veces"),
-    "unexpected": N_("Resultados que nadie pidió"),
-    "altered": N_("Respuestas que cambian por el camino"),
-    "unanswered": N_("Peticiones aceptadas sin respuesta"),
-    "in_flight": N_("Peticiones sin terminar al final"),
-}
 
 
 def spell_requirement(requirement: Requirement) -> str:
     """Return a requirement in words: `service>=99%` is "At least 99 % of the requests are served"."""
-    share = percent(requirement.share)
-    if requirement.kind is MetricKind.SHARE:
-        return _(_SHARE_REQUIREMENTS[requirement.subject], share=share)
-    if requirement.kind is MetricKind.TIME:
-        of_hop = N_("El {share} de las peticiones tarda menos de {time} en el paso «{hop}»")
-        sentence = _TIME_REQUIREMENTS.get(requirement.subject, of_hop)
-        return _(sentence, share=share, time=format_duration(requirement.value), hop=requirement.subject)
-    counted = _(_COUNTED[requirement.subject])
+    if requirement.kind in (MetricKind.SHARE, MetricKind.TIME):
+        values = {"share": percent(requirement.share), "time": format_duration(requirement.value)}
+        return _(requirement.metric.spec.sentence, **values, hop=requirement.subject)
+    counted = _(requirement.metric.spec.sentence)
     if requirement.kind is MetricKind.RATIO:
         return _("{counted}: como mucho {limit}", counted=counted, limit=percent(requirement.value))
     if requirement.kind is MetricKind.RATE:
@@ -175,7 +140,7 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     if gain.requirement and gain.benefit is Benefit.COUNT:
         text = gain.requirement.text
         before, after = ("; ".join(wording.format_observed(run.results[text]) for run in side) for side in test.sides)
-        counted = _(_COUNTED[gain.requirement.subject])
+        counted = _(gain.requirement.metric.spec.sentence)
         return _("{counted}: {before} antes y {after} después.", counted=counted, before=before, after=after)
     if (requirement := gain.requirement) and gain.benefit is Benefit.LATENCY:
         before, after = _format_exposed_shares(test, lambda judged: flag_within_limit(requirement, judged.measures))
@@ -222,7 +187,7 @@ def _state_late_reports(judged: JudgedRun, required: Sequence[Requirement]) -> l
     """Say how many reports missed a required time, since "detected 10 of 10" alone reads as a success."""
     times = [repetition["detection"] for repetition in judged.summary["detection"]["repetitions"]]
     sentences = []
-    for limit in sorted({item.value for item in required if item.subject == requirements.DETECTION}):
+    for limit in sorted({item.value for item in required if item.metric is Metric.DETECTION}):
         if late := sum(time is not None and time > limit for time in times):
             values = {"n": count(late), "time": format_duration(limit)}
             sentences.append(_("Avisos que tardaron más de {time}: {n}.", **values))

@@ -27,7 +27,7 @@ from experimento.runs.models import FaultTimes
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags
-from experimento.stats.requirements import FAILED, MASKED, OF_MONITOR, TIME_WITHOUT_SERVICE
+from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.verdict import Estimate, estimate_rate
 
 SERVICE = 0.99  # default availability target, both overall and after the fault
@@ -110,7 +110,7 @@ def measure_result(
     nothing = np.zeros(len(measures.served), bool)
     periods = split_by_fault(run, measures, times) if has_phases else Periods(nothing, nothing, nothing)
     accounting = summary["accounting"]
-    required = next((requirement.share for requirement in requirements if requirement.subject == "service"), SERVICE)
+    required = next((wanted.share for wanted in requirements if wanted.metric is Metric.SERVICE), SERVICE)
     recovery = _measure_slowest_recovery(run, measures, times, required) if has_phases else None
     earliest = assume_earliest_ends(run, measures)
     return FaultResult(
@@ -167,7 +167,8 @@ def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
     service = found.whole.service
     best_share = (service.good + found.undecided + found.borderline) / max(1, service.total)
     subjects = {item["subject"] for item in found.summary.get("requirements", ())}
-    is_about_service = "service" in subjects or subjects.isdisjoint((MASKED, TIME_WITHOUT_SERVICE, FAILED, *OF_MONITOR))
+    has_own_criterion = Metric.FAILED in subjects or any(find_metric(subject).needs_fault for subject in subjects)
+    is_about_service = Metric.SERVICE in subjects or not has_own_criterion
     conditions = {
         "accounting": found.broken,
         "held": bool(found.held),

@@ -12,7 +12,7 @@ from experimento.faults.verdict_text import count_deciding_repetitions
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
-from experimento.stats.requirements import MASKED, OF_MONITOR
+from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.verdict import Verdict
 from experimento.system.file.fault_tables import MOST_REPETITIONS
 
@@ -54,12 +54,12 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
     if ended_early and not load.repeat and load.seconds < to_recover:
         yield "--duration", to_recover
     for item in summary.get("requirements", ()):
-        if item["subject"] in OF_MONITOR:
+        if find_metric(item["subject"]).of_monitor:
             if fault.is_own and item["more"]:
                 done = len(summary["detection"]["repetitions"])
                 yield "--duration", estimate_watch_seconds(done + item["more"], done, summary["detection"]["own"])
             continue
-        if item["subject"] == MASKED:
+        if item["subject"] == Metric.MASKED:
             shares = summary.get("masked", {}).get("unavailable")
             if shares and item["verdict"] == Verdict.INCONCLUSIVE:
                 yield from _size_answers(load, shares)

@@ -44,7 +44,8 @@ from experimento.output.document import (
 from experimento.reports.detection import list_measured_rows, list_outage_rows
 from experimento.reports.run_report import build_requirement_title, get_headline
 from experimento.stats.formatting import format_duration
-from experimento.stats.requirements import MASKED, OF_MONITOR, parse_requirement
+from experimento.stats.metrics import Metric, find_metric
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_ERROR = 600  # characters
@@ -196,7 +197,7 @@ def list_reasons(item: RequirementResult, summary: Summary) -> list[Text]:
 
 def explain_requirement(item: RequirementResult, summary: Summary) -> str:
     """Return why a requirement got its verdict. That is the load's own reason, except for `masked`."""
-    if item["subject"] == MASKED:
+    if item["subject"] == Metric.MASKED:
         is_decided = item["verdict"] != Verdict.INCONCLUSIVE
         if is_decided and "masked" in summary:
             return _explain_masking(item, summary)
@@ -215,7 +216,7 @@ def _may_dilute_fault(item: RequirementResult, summary: Summary) -> bool:
     """Return whether more requests would decide `service` only because the fault would weigh less among them."""
     is_undecided = item["subject"] == "service" and item["verdict"] == Verdict.INCONCLUSIVE
     masked = summary.get("masked")
-    if any(other["subject"] == MASKED for other in summary["requirements"]):
+    if any(other["subject"] == Metric.MASKED for other in summary["requirements"]):
         return False
     return is_undecided and masked is not None and masked["good"] < item["target"] * masked["total"]
 
@@ -403,7 +404,7 @@ def count_deciding_repetitions(fault_runs: Sequence[FaultRun]) -> int | None:
     totals = []
     for fault_run in fault_runs:
         for item in fault_run.summary.get("requirements", ()):
-            if item["subject"] in OF_MONITOR and item["more"] and not fault_run.fault.is_own:
+            if find_metric(item["subject"]).of_monitor and item["more"] and not fault_run.fault.is_own:
                 done = len(fault_run.summary["detection"]["repetitions"])
                 totals.append(done + item["more"])
     return max(totals, default=None)
@@ -425,7 +426,7 @@ def list_figure_lines(fault_run: FaultRun, *, for_programs: bool = True) -> list
 
 def has_fault_figures(summary: Summary) -> bool:
     """Return whether the fault was repeated or a requirement is about masking."""
-    return "detection" in summary or any(item["subject"] == MASKED for item in summary.get("requirements", ()))
+    return "detection" in summary or any(item["subject"] == Metric.MASKED for item in summary.get("requirements", ()))
 
 
 def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:

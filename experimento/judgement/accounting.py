@@ -27,7 +27,8 @@ from experimento.runs.legacy_messages import translate_stored, translate_stored_
 from experimento.runs.models import FindingKind, Sample, StoredFinding
 from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
 from experimento.runs.run_folder import ENDS, FINDINGS, Run
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
 
 SHOWN = 10  # reasons

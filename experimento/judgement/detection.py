@@ -14,7 +14,8 @@ from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Rep
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.stats import intervals
 from experimento.stats.intervals import Floats, exact
-from experimento.stats.requirements import DETECTION, RECOVERY_DETECTION, MetricKind, Requirement
+from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.requirements import Requirement
 
 HOUR = 3_600e6  # microseconds
 _SHARES = (0.5, 0.95)  # percentiles that are reported without a requirement
@@ -59,11 +60,11 @@ def describe_obstacle(obstacle: Obstacle | None) -> str:
 
 
 def select_sightings(observations: Observations, subject: str) -> list[Sighting]:
-    """Return the sightings of the failures or, for RECOVERY_DETECTION, those of the recoveries.
+    """Return the sightings of the failures or, for `recovery_detection`, those of the recoveries.
 
     A failure that was not reported has no recovery to report, so it counts only among the failures.
     """
-    if subject != RECOVERY_DETECTION:
+    if subject != Metric.RECOVERY_DETECTION:
         return [repetition["failure"] for repetition in observations["repetitions"]]
     if "own" in observations:  # their end is unknown
         return []
@@ -111,8 +112,8 @@ def count_sightings(sightings: Iterable[Sighting], outcome: str) -> int:
 
 def describe_detection(observations: Observations, requirements: Sequence[Requirement]) -> Detection:
     """Return the figures of a repeated fault, including each percentile that a requirement names."""
-    failures = select_sightings(observations, DETECTION)
-    recoveries = select_sightings(observations, RECOVERY_DETECTION)
+    failures = select_sightings(observations, Metric.DETECTION)
+    recoveries = select_sightings(observations, Metric.RECOVERY_DETECTION)
     required = [item.share for item in requirements if item.of_monitor and item.kind is MetricKind.TIME]
     shares = sorted({*_SHARES, *required})
     detection: Detection = {

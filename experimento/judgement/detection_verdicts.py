@@ -17,7 +17,8 @@ from experimento.runs.detection import Observations, OwnFaults, Sighting
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Interval, exact
-from experimento.stats.requirements import FALSE_ALARMS, RECOVERY_DETECTION, MetricKind, Requirement
+from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict, compare_with_target
 
 _WATCH_MARGIN = 1.3  # the number of faults in a given time varies
@@ -42,7 +43,7 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
     stopped = detection.explain_early_end(observations)
     if why := _explain_unjudgeable(requirement, observations):
         return make_result(requirement, Verdict.INCONCLUSIVE, why)
-    if requirement.subject == FALSE_ALARMS:
+    if requirement.metric is Metric.FALSE_ALARMS:
         item = _judge_false_alarms(requirement, observations, sightings, is_complete=not stopped)
     elif _shows_nothing(requirement, sightings):
         causes = detection.list_obstacles(sightings) or [stopped or _("el monitor no informó del fallo")]
@@ -61,7 +62,7 @@ def _explain_unjudgeable(requirement: Requirement, observations: Observations) -
     """Return why a system's own faults say nothing about a requirement; "" if they may."""
     if "own" not in observations:
         return ""
-    if requirement.subject == RECOVERY_DETECTION:
+    if requirement.metric is Metric.RECOVERY_DETECTION:
         return _("el registro de los fallos no dice cuándo terminan")
     if not observations["repetitions"]:
         return detection.explain_early_end(observations)
@@ -79,7 +80,7 @@ def _estimate_stray_chance(requirement: Requirement, observations: Observations)
     if "own" in observations:
         return observations["own"]["chance"]
     hourly_rate = detection.summarize_false_alarms(observations)["low"]
-    if not hourly_rate or requirement.subject == RECOVERY_DETECTION:
+    if not hourly_rate or requirement.metric is Metric.RECOVERY_DETECTION:
         return 0.0
     window = requirement.value if requirement.kind is MetricKind.TIME else observations["timeout"]
     return 1 - exp(-hourly_rate * window / detection.HOUR)
@@ -289,7 +290,7 @@ def _format_hourly_rate(rate: float) -> str:
 def _describe_reports(requirement: Requirement, sightings: Sequence[Sighting], on_time: int) -> list[str]:
     """Describe how many reports came in time, and the worst case."""
     values = {"good": count(on_time), "total": count(len(sightings)), "time": format_duration(requirement.value)}
-    if requirement.subject == RECOVERY_DETECTION:
+    if requirement.metric is Metric.RECOVERY_DETECTION:
         text = _("el monitor avisó de {good} de {total} recuperaciones dentro de {time}", **values)
     else:
         text = _("el monitor avisó de {good} de {total} fallos dentro de {time}", **values)

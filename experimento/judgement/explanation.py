@@ -14,7 +14,8 @@ from experimento.judgement.wording import (
     explain_small_sample,
     explain_wide_miss,
 )
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import (
     Judgement,
     Verdict,

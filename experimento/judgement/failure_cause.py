@@ -26,7 +26,8 @@ from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import FINDINGS, Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import Flags
-from experimento.stats.requirements import COUNTS, MetricKind, Requirement
+from experimento.stats.metrics import Metric, MetricKind, Source
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
 
 
@@ -77,20 +78,21 @@ def _choose_requirement(requirements: Sequence[Requirement], summary: Summary) -
     missed = [requirement for requirement, result in unmet if result["refutes"]]
     if not missed:
         missed = [requirement for requirement, result in unmet if result.get("spent", 0) > 1]
-    return min(missed, key=lambda requirement: requirement.subject != "service", default=None)
+    return min(missed, key=lambda requirement: requirement.metric is not Metric.SERVICE, default=None)
 
 
 def _explain_requirement(run: Run, measures: Measures, requirement: Requirement, summary: Summary) -> str:
     if requirement.of_monitor or requirement.of_outage:
         reason = next(result["reason"] for result in summary["requirements"] if result["text"] == requirement.text)
         return f"{requirement.text}: {reason.partition('; ')[0]}"
-    if requirement.subject in COUNTS and summary["accounting"]:
+    is_end_count = requirement.kind is MetricKind.COUNT and requirement.metric.spec.source is Source.ENDS
+    if is_end_count and summary["accounting"]:
         return _describe_counts(summary["accounting"], [requirement.subject])
     counted = np.ones_like(measures.served)
     if requirement.kind is MetricKind.TIME:
         failed = ~flag_within_limit(requirement, measures) & ~flag_untimed(measures, requirement.subject)
         return _explain_requests(run, measures, failed, len(counted), (requirement.subject, requirement.value))
-    if requirement.subject == "reported":
+    if requirement.metric is Metric.REPORTED:
         return _(
             "el receptor dijo «No disponible :(» en {n} de {total} respuestas",
             n=count(int((measures.answered & ~measures.available).sum())),

@@ -1,8 +1,8 @@
 """Judge each requirement against a run's evidence, and explain the verdict."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import cast
+from typing import NamedTuple, assert_never, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -57,8 +57,9 @@ from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, exact, is_clustered, longest_failure_run
+from experimento.stats.metrics import Metric, MetricKind, Source
 from experimento.stats.outage import count_affected_requests, read_declared_outage
-from experimento.stats.requirements import FAILED, MetricKind, Requirement
+from experimento.stats.requirements import Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.time_claim import add_time_claim
 from experimento.stats.verdict import (
@@ -74,6 +75,7 @@ from experimento.stats.verdict import (
 )
 
 Item = RequirementResult
+_SampleJudge = Callable[[Run, Measures, Requirement, OutageAssumption], Item]
 
 _UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
 # Fewer requests that opened a connection refute nothing. A load replaces so many in one second, unless it has paused
@@ -82,23 +84,29 @@ _FEWEST_NEW_CONNECTIONS = 20
 _END = 2**63  # microseconds; later than any intended time
 
 
+class RunEvidence(NamedTuple):
+    """What the judges of one run's requirements share."""
+
+    run: Run
+    measures: Measures
+    accounting: Accounting | None
+    earliest: Measures  # with each request's work ending as early as its witnesses allow
+    best_case: Measures  # also with the requests served whose end is unknown, or that a client limit ended
+    client_limit: str  # says which limit of the load generator ended requests; "" if none did
+    unknown: int  # requests whose outcome is unknown
+    assumption: OutageAssumption
+    tested: int  # requirements that rest on a sample
+
+
 def judge_requirements(
     run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
 ) -> list[Item]:
     """Judge every requirement, and downgrade to INCONCLUSIVE the verdicts that missing evidence could change."""
-    request_requirements = [
-        requirement for requirement in requirements if not (requirement.of_monitor or requirement.of_outage)
-    ]
-    judged = iter(_judge_requests(run, measures, accounting, request_requirements))
-    tested = sum(requirement.kind is not MetricKind.COUNT and not requirement.of_outage for requirement in requirements)
-
-    def judge(requirement: Requirement) -> Item:
-        if requirement.of_monitor:
-            return judge_detection(requirement, run.observations, tested)
-        item = judge_time_without_service(requirement, run, measures) if requirement.of_outage else next(judged)
-        return _downgrade_if_incomplete(item, run)
-
-    items = [judge(requirement) for requirement in requirements]
+    evidence = _gather_evidence(run, measures, accounting, requirements)
+    items = []
+    for requirement in requirements:
+        item = _judge_requirement(evidence, requirement)
+        items.append(item if requirement.of_monitor else _downgrade_if_incomplete(item, run))
     renewals = explain_renewals(run.plan)
     resolution = describe_resolution(measures)
     borderline = int(flag_borderline(run, measures).sum())
@@ -110,57 +118,72 @@ def judge_requirements(
         item.pop("counts", None)
         if renewals and item["subject"] in (GET, END_TO_END):
             item["reason"] += f"; {renewals}"
-        if borderline and item["subject"] == "service":
+        if borderline and item["subject"] == Metric.SERVICE:
             item["reason"] += "; " + _("otras que quizá terminaron a tiempo: {n}", n=count(borderline))
-        if resolution and item["subject"] in ("service", FAILED, END_TO_END):
+        if resolution and item["subject"] in (Metric.SERVICE, Metric.FAILED, END_TO_END):
             item["reason"] += f"; {resolution}"
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
     return cast("list[Item]", mark_refuting([dict(item) for item in items]))
 
 
-def _judge_requests(
+def _gather_evidence(
     run: Run, measures: Measures, accounting: Accounting | None, requirements: Sequence[Requirement]
-) -> list[Item]:
+) -> RunEvidence:
     times = measures.clock
     pace = int(times[-1] - times[0]) / (len(times) - 1) if len(times) > 1 else 0.0
     outage = count_affected_requests(read_declared_outage(run.plan), times)
     assumption = OutageAssumption(outage, pace, measure_run_progress(run, measures))
-    items = [
-        _judge_count(run, measures, accounting, requirement)
-        if requirement.kind is MetricKind.COUNT
-        else _judge_requirement(run, measures, requirement, assumption)
-        for requirement in requirements
-    ]
     earliest = assume_earliest_ends(run, measures)
+    unknown = count_unknown_outcomes(run, measures)
+    discounted, client_limit = discount_client_limits(run, earliest) or (earliest, "")
+    best_case = count_as_served(discounted, unknown)
+    tested = sum(requirement.kind is not MetricKind.COUNT and not requirement.of_outage for requirement in requirements)
+    return RunEvidence(run, measures, accounting, earliest, best_case, client_limit, unknown, assumption, tested)
+
+
+def _judge_requirement(evidence: RunEvidence, requirement: Requirement) -> Item:  # noqa: PLR0911 one for each judge
+    """Call the judge of the requirement's metric. mypy fails here if a metric has none."""
+    match metric := requirement.metric:
+        case Metric.SERVICE:
+            return _judge_sample(evidence, requirement, _judge_service)
+        case Metric.REPORTED:
+            return _judge_sample(evidence, requirement, _judge_reported)
+        case Metric.MASKED:
+            return _judge_sample(evidence, requirement, _judge_masked)
+        case Metric.GET | Metric.HOP | Metric.END_TO_END:
+            return _judge_sample(evidence, requirement, _judge_percentile)
+        case Metric.FAILED:
+            return _judge_failed(evidence, requirement)
+        case (
+            Metric.LOST | Metric.DUPLICATED | Metric.UNEXPECTED | Metric.ALTERED | Metric.UNANSWERED | Metric.IN_FLIGHT
+        ):
+            return judge_count(requirement, evidence.run, evidence.accounting)
+        case Metric.TIME_WITHOUT_SERVICE:
+            return judge_time_without_service(requirement, evidence.run, evidence.measures)
+        case Metric.DETECTION | Metric.RECOVERY_DETECTION | Metric.MISSES | Metric.FALSE_ALARMS:
+            return judge_detection(requirement, evidence.run.observations, evidence.tested)
+        case _:
+            assert_never(metric)
+
+
+def _judge_sample(evidence: RunEvidence, requirement: Requirement, judge: _SampleJudge) -> Item:
+    """Judge a share or a percentile, and again under each doubt about the requests that could change its verdict."""
+    run = evidence.run
+    if why := _explain_missing_evidence(run, requirement):
+        return make_result(requirement, Verdict.INCONCLUSIVE, why)
+
+    def judge_with(measures: Measures) -> Item:
+        return judge(run, measures, requirement, evidence.assumption)
+
+    item = judge_with(evidence.measures)
     if run.ends:
-        items = [
-            _downgrade_if_coarsely_timed(item, _judge_requirement(run, earliest, requirement, assumption), run)
-            if requirement.kind is not MetricKind.COUNT
-            else item
-            for item, requirement in zip(items, requirements, strict=True)
-        ]
-    if unknown := count_unknown_outcomes(run, measures):
-        best_case = count_as_served(earliest, unknown)
-        items = [
-            _downgrade_if_outcomes_unknown(item, _judge_requirement(run, best_case, requirement, assumption), unknown)
-            if requirement.kind is not MetricKind.COUNT
-            else item
-            for item, requirement in zip(items, requirements, strict=True)
-        ]
-    if discounted := discount_client_limits(run, earliest):
-        best_case = count_as_served(discounted[0], unknown)
-        cause = discounted[1]
-        items = [
-            _downgrade_if_client_limited(item, _judge_requirement(run, best_case, requirement, assumption), cause)
-            if requirement.kind is not MetricKind.COUNT and item["verdict"] != Verdict.MET
-            else item
-            for item, requirement in zip(items, requirements, strict=True)
-        ]
-    return [
-        _weigh_new_connections(item, run, earliest, requirement)
-        for item, requirement in zip(items, requirements, strict=True)
-    ]
+        item = _downgrade_if_coarsely_timed(item, judge_with(evidence.earliest), run)
+    if unknown := evidence.unknown:
+        item = _downgrade_if_outcomes_unknown(item, judge_with(count_as_served(evidence.earliest, unknown)), unknown)
+    if evidence.client_limit and item["verdict"] != Verdict.MET:
+        item = _downgrade_if_client_limited(item, judge_with(evidence.best_case), evidence.client_limit)
+    return _weigh_new_connections(item, run, evidence.earliest, requirement)
 
 
 def _downgrade_if_incomplete(item: Item, run: Run) -> Item:
@@ -174,17 +197,13 @@ def _downgrade_if_incomplete(item: Item, run: Run) -> Item:
     return item
 
 
-def _judge_count(run: Run, measures: Measures, accounting: Accounting | None, requirement: Requirement) -> Item:
-    """Judge a count. A request whose end is unknown, or that a client limit ended, may or may not have failed."""
-    if requirement.subject != FAILED:
-        return judge_count(requirement, run, accounting)
-    total = len(measures.served)
+def _judge_failed(evidence: RunEvidence, requirement: Requirement) -> Item:
+    """Judge `failed`. A request whose end is unknown, or that a client limit ended, may or may not have failed."""
+    total = len(evidence.measures.served)
     if not total:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se hizo ninguna petición"))
-    not_served = int((~measures.served).sum())
-    earliest = assume_earliest_ends(run, measures)
-    best_case, _cause = discount_client_limits(run, earliest) or (earliest, "")
-    failed = int((~count_as_served(best_case, count_unknown_outcomes(run, measures)).served).sum())
+    not_served = int((~evidence.measures.served).sum())
+    failed = int((~evidence.best_case.served).sum())
     reason = _("peticiones sin servir: {n} de {total}", n=count(failed), total=count(total))
     if not_served > failed:
         reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=reason, n=count(not_served - failed))
@@ -249,8 +268,7 @@ def _downgrade_if_client_limited(item: Item, best_case: Item, cause: str) -> Ite
 
 def _weigh_new_connections(item: Item, run: Run, measures: Measures, requirement: Requirement) -> Item:
     """Judge by the requests that opened a connection, if those fared worse than the rest."""
-    is_about_requests = requirement.kind in (MetricKind.SHARE, MetricKind.TIME) and requirement.subject != "reported"
-    if item["verdict"] == Verdict.NOT_MET or item["low"] is None or not is_about_requests:
+    if item["verdict"] == Verdict.NOT_MET or item["low"] is None or requirement.metric is Metric.REPORTED:
         return item
     is_latency = requirement.kind is MetricKind.TIME
     good = flag_within_limit(requirement, measures) if is_latency else measures.served
@@ -293,28 +311,26 @@ def downgrade_unproven(item: Item, why: str) -> Item:
 
 def _explain_missing_evidence(run: Run, requirement: Requirement) -> str:
     """Return why a run has no data on a share or a latency; "" if it has."""
-    if requirement.kind is MetricKind.SHARE and requirement.subject == "reported" and "experiment" in run.plan:
+    if requirement.metric.spec.source is not Source.ENDS:
+        return ""
+    if requirement.metric is Metric.REPORTED and "experiment" in run.plan:
         return _("no se puede comprobar: solo el receptor de la suite informa de su estado; use service y «where»")
-    if not run.reconciled and requirement.subject not in ("service", GET):
+    if not run.reconciled:
         return explain_unreconciled(run, requirement)
-    is_untimed = requirement.kind is MetricKind.TIME and requirement.subject != GET and not run.has_end_times
-    is_absent_hop = requirement.kind is MetricKind.TIME and requirement.subject not in (GET, END_TO_END, *run.hops)
+    is_untimed = requirement.kind is MetricKind.TIME and not run.has_end_times
+    is_absent_hop = requirement.metric is Metric.HOP and requirement.subject not in run.hops
     return _(_UNTIMED) if is_untimed or is_absent_hop else ""
 
 
-def _judge_requirement(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
-    if requirement.of_masking:
-        return _judge_masked(run, measures, requirement, assumption)
-    if why := _explain_missing_evidence(run, requirement):
-        return make_result(requirement, Verdict.INCONCLUSIVE, why)
-    if requirement.kind is MetricKind.TIME:
-        within = flag_within_limit(requirement, measures)
-        possible = within | flag_untimed(measures, requirement.subject)
-        item = _judge_latency(requirement, measures, assumption)
-        item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
-        return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
-    if requirement.subject == "reported":
-        return _judge_reported(run, measures, requirement, assumption)
+def _judge_percentile(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
+    within = flag_within_limit(requirement, measures)
+    possible = within | flag_untimed(measures, requirement.subject)
+    item = _judge_latency(requirement, measures, assumption)
+    item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
+    return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
+
+
+def _judge_service(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
     is_acceptance_only = not run.reconciled and "experiment" not in run.plan
     item = _judge_share(requirement, measures.served, assumption, is_acceptance_only=is_acceptance_only)
     if run.plan.get("sequential"):
@@ -574,7 +590,7 @@ def _judge_share(
         succeeded, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=assumption.progress
     )
     counted = _format_counts(judgement)
-    if requirement.subject == "reported":
+    if requirement.metric is Metric.REPORTED:
         return explain_judgement(requirement, judgement, _("{good} de {total} respuestas", **counted), assumption)
     if is_acceptance_only:
         return explain_judgement(requirement, judgement, _("{good} de {total} aceptadas", **counted), assumption)

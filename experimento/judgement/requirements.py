@@ -4,7 +4,8 @@ from collections.abc import Callable, Mapping
 from typing import cast
 
 from experimento.judgement.models import RequirementResult
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
 
 COMPLIES: Mapping[str, Callable[[float, float], bool]] = {

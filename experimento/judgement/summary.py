@@ -75,8 +75,9 @@ from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, exact
+from experimento.stats.metrics import Metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
-from experimento.stats.requirements import DEFAULT, MASKED, TIME_WITHOUT_SERVICE, Requirement
+from experimento.stats.requirements import DEFAULT, Requirement
 from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
 
 VERSION = formats.SUMMARY_VERSION
@@ -211,7 +212,8 @@ def _doubt_masking_of_unseen_fault(facts: _Facts, results: list[RequirementResul
         return results
 
     def is_unnoticed(result: RequirementResult) -> bool:
-        return result["subject"] == MASKED or (result["subject"] == TIME_WITHOUT_SERVICE and not result["observed"])
+        has_no_outage = result["subject"] == Metric.TIME_WITHOUT_SERVICE and not result["observed"]
+        return has_no_outage or result["subject"] == Metric.MASKED
 
     return [downgrade_unproven(result, doubt) if is_unnoticed(result) else result for result in results]
 
@@ -270,7 +272,7 @@ def _choose_time_target(facts: _Facts, decision: _Decision) -> float | None:
         return None
     if count_unknown_outcomes(run, facts.measures) or has_client_limited(run):
         return None
-    return next((requirement.value for requirement in facts.requirements if requirement.subject == "service"), None)
+    return next((requirement.value for requirement in facts.requirements if requirement.metric is Metric.SERVICE), None)
 
 
 def _summarize_downtime(facts: _Facts, outages: Outages, served: Estimate, target: float | None) -> Downtime:
@@ -364,7 +366,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
     """Return the share of the requests that were served despite an injected fault; None if none met a fault."""
     run = facts.run
     measures = facts.measures
-    is_required = any(requirement.subject == MASKED for requirement in facts.requirements)
+    is_required = any(requirement.metric is Metric.MASKED for requirement in facts.requirements)
     if facts.is_of_suite and not is_required:  # 100 % served would mislead, if all the answers were `No disponible`
         return None
     requests = select_requests(run, measures)

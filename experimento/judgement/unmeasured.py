@@ -12,7 +12,7 @@ from experimento.judgement.models import Accounting, Share, Summary
 from experimento.judgement.witness_times import is_work_untimed
 from experimento.runs.latency import GET
 from experimento.runs.run_folder import FINDINGS, Run
-from experimento.stats.requirements import MASKED
+from experimento.stats.metrics import Metric
 
 FILE_FINDINGS = ("duplicated", "unexpected", "altered")  # in the suite, these compare the two files with the ledger
 
@@ -87,7 +87,7 @@ def drop_unmeasured_figures(summary: Summary, run: Run, measures: Measures) -> N
     withhold_share(summary["service"])
     withhold_figures(summary["service"], "by_time")
     for item in summary["requirements"]:
-        if item["subject"] in ("service", MASKED):
+        if item["subject"] in (Metric.SERVICE, Metric.MASKED):
             withhold_figures(item, "observed", "by_time", "low", "high")
     has_response_times = measures.accepted.any()
     for stage, latency in summary["latency"].items():

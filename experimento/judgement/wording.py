@@ -27,7 +27,7 @@ from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
 from experimento.stats.formatting import round_share
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
-from experimento.stats.requirements import TIME_WITHOUT_SERVICE, MetricKind
+from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
 _MOST_FILES = 3  # edited files that a line names
@@ -184,7 +184,7 @@ def is_rerun_tempting(summary: Summary) -> bool:
     return summary["verdict"] != Verdict.MET and any(
         item["verdict"] != Verdict.MET
         and item["kind"] != MetricKind.COUNT.value
-        and item["subject"] != TIME_WITHOUT_SERVICE
+        and item["subject"] != Metric.TIME_WITHOUT_SERVICE
         and any(figure is not None for figure in (item["observed"], item["effect"], item["low"]))
         for item in summary["requirements"]
     )

@@ -9,8 +9,8 @@ from comun.quoting import join_masked
 from comun.text import clean
 from experimento.judgement.models import Summary
 from experimento.stats.intervals import ALPHA
+from experimento.stats.metrics import find_metric
 from experimento.stats.planning import make_goal
-from experimento.stats.requirements import MASKED, OF_MONITOR, TIME_WITHOUT_SERVICE
 
 _LONGEST_COMMAND = 2_000  # characters
 _EXAMPLE_OUTAGE = 5  # seconds
@@ -48,7 +48,7 @@ def _build_load_command(summary: Summary, seconds: int, outage: str | None, opti
     if plan.get("is_connection_mode_chosen") and (connection_mode := plan.get("connection_mode")):
         words += ["--connections", connection_mode]
     for item in summary["requirements"]:
-        if item["subject"] not in (MASKED, TIME_WITHOUT_SERVICE, *OF_MONITOR):  # only `faults run` takes these
+        if not find_metric(item["subject"]).needs_fault:  # only `faults run` takes the others
             words += ["--require", item["text"]]
     words += options or _list_system_options(summary)
     return clean(f"{language.command()} {join_masked(*words)}", _LONGEST_COMMAND)

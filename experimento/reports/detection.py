@@ -31,7 +31,7 @@ from experimento.judgement.wording import (
 from experimento.runs.detection import OwnFaults
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
-from experimento.stats.requirements import MASKED
+from experimento.stats.metrics import Metric
 
 LISTED = 10  # incidents that a text report lists
 _SOURCES = {
@@ -53,13 +53,13 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
     rows = []
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
-        is_refuted = any(item["subject"] == MASKED and item.get("refutes") for item in summary["requirements"])
+        is_refuted = any(item["subject"] == Metric.MASKED and item.get("refutes") for item in summary["requirements"])
         share = masked["ratio"]
         answers = ""
         if (unavailable := masked.get("unavailable")) and unavailable["has_risen"]:
             share = discount_added_answers(share or 0.0, unavailable)
             answers = explain_added_answers(unavailable)
-        if any(item["subject"] == MASKED and "withheld" in item for item in summary["requirements"]):
+        if any(item["subject"] == Metric.MASKED and "withheld" in item for item in summary["requirements"]):
             share = None  # all were served, but their answers are in doubt
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(share)} ({notes})"))

@@ -21,8 +21,9 @@ from experimento.reports.run_report import get_headline
 from experimento.runs import records, run_folder
 from experimento.runs.models import FaultTimes, RunPlan
 from experimento.runs.run_folder import Run
+from experimento.stats.metrics import MetricKind
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
-from experimento.stats.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
+from experimento.stats.requirements import DEFAULT, Requirement, parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_REASON = 1_000  # characters

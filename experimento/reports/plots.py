@@ -6,7 +6,7 @@ from typing import Any
 from experimento.judgement.detection import is_untimed
 from experimento.judgement.models import Summary
 from experimento.stats.formatting import format_duration
-from experimento.stats.requirements import DETECTION, MetricKind
+from experimento.stats.metrics import Metric, MetricKind
 
 _MOST_TICKS = 5  # their labels fit a phone
 
@@ -35,7 +35,7 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
     limits = [
         (item["limit"], item["text"])
         for item in summary["requirements"]
-        if (item["kind"], item["subject"]) == (MetricKind.TIME.value, DETECTION) and item["limit"]
+        if (item["kind"], item["subject"]) == (MetricKind.TIME.value, Metric.DETECTION) and item["limit"]
     ]
     high = 1.2 * max(
         longest, detection["failures"]["longest"] or detection["timeout"], *(limit for limit, _text in limits)

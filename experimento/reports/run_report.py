@@ -54,7 +54,7 @@ from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
-from experimento.stats.requirements import MASKED, OF_MONITOR, MetricKind
+from experimento.stats.metrics import Metric, MetricKind, find_metric
 from experimento.stats.verdict import Verdict
 
 EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}
@@ -166,7 +166,7 @@ def _build_problems(summary: Summary) -> Document:
 def _build_limits(summary: Summary) -> Document:
     """Return what no run of this length or load model can show, each with the command that shows it."""
     limits: list[Paragraph | Code] = []
-    if any(item["groups"] and item["subject"] != MASKED for item in summary["requirements"]):
+    if any(item["groups"] and item["subject"] != Metric.MASKED for item in summary["requirements"]):
         outage, seconds, command = advice.plan_longer_outage(summary)
         remedy = _("Cubrir cortes de {outage} pide una carga de {time}.", outage=spoken(outage), time=spoken(seconds))
         limits.append(Paragraph([f"{wording.explain_unseen_outages()} {remedy}"], Emphasis.NOTE))
@@ -206,7 +206,7 @@ def _format_requirement_line(item: RequirementResult, quotations: Sequence[str])
 
 
 def _quote_reason(item: RequirementResult, reason: str) -> Text:
-    return _quote(reason) if item["subject"] in OF_MONITOR else reason  # only these can quote another program
+    return _quote(reason) if find_metric(item["subject"]).of_monitor else reason  # only these can quote another program
 
 
 def _list_alarms(summary: Summary) -> list[str]:

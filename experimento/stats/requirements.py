@@ -1,11 +1,10 @@
 """Parse requirements, written like k6 thresholds: `service>=99%`, `end_to_end_p99<500ms`, `lost==0`."""
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
-from enum import Enum
 
 from comun.config.durations import UNITS
 from comun.errors import ConfigurationError
@@ -13,49 +12,16 @@ from comun.i18n.figures import percent
 from comun.i18n.language import _
 from comun.inputs import quantities
 from comun.installation import quote_word
-from experimento.runs.latency import END_TO_END, GET, HOPS
+from experimento.runs.latency import GET, HOPS
+from experimento.stats.metrics import Metric, MetricKind, find_metric
 
 DEFAULT = ("service>=99%", "lost==0")
 
-SHARES = ("service", "reported")
-COUNTS = ("lost", "duplicated", "unexpected", "altered", "unanswered", "in_flight")
-FAILED = "failed"  # the number of requests that were not served; unlike COUNTS, it needs only the responses
-MASKED = "masked"  # the share of requests served while a fault was active
-TIME_WITHOUT_SERVICE = "time_without_service"  # the longest time from an injection until service is back
-DETECTION = "detection"  # the time until the monitor reports down
-RECOVERY_DETECTION = "recovery_detection"  # the time until it reports up again
-MISSES = "misses"
-FALSE_ALARMS = "false_alarms"
-OF_MONITOR = (DETECTION, RECOVERY_DETECTION, MISSES, FALSE_ALARMS)
 _SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
 _LOOSE_SYNTAX = re.compile(r"([^<>=]*)([<>=]*)(.*)", re.DOTALL).fullmatch
-_SYNONYMS = {  # what users call a metric, in either language
-    **dict.fromkeys(("availability", "uptime", "disponibilidad", "servicio"), "service"),
-    **dict.fromkeys(("masking", "enmascaramiento", "enmascarado"), MASKED),
-    **dict.fromkeys(("detection_time", "time_to_detect", "mttd", "detección", "tiempo_de_detección"), DETECTION),
-    **dict.fromkeys(("downtime", "outage", "mttr", "rto", "recovery", "recovery_time"), TIME_WITHOUT_SERVICE),
-    **dict.fromkeys(("tiempo_sin_servicio", "recuperación", "tiempo_de_recuperación"), TIME_WITHOUT_SERVICE),
-    **dict.fromkeys(("latency", "response_time", "latencia"), GET),
-    **dict.fromkeys(("false_positives", "falsas_alarmas", "falsos_positivos"), FALSE_ALARMS),
-    **dict.fromkeys(("false_negatives", "undetected", "no_detectados"), MISSES),
-    **dict.fromkeys(("loss", "perdidas"), "lost"),
-    **dict.fromkeys(("errors", "failures", "errores", "fallidas"), FAILED),
-}
 _STATISTIC = re.compile(r"p?\(?(\d+(?:[.,]\d+)?)\)?|(?<![a-z])(?:(median)a?|max|mean|media|avg)(?![a-z])")
 _USUAL_LATENCY = 100  # seconds; so `p99<1.500s` is a decimal, while `p99<1.500ms` is ambiguous
-
-
-class MetricKind(Enum):
-    """The type of metric in a requirement, which determines how it is judged."""
-
-    SHARE = "share"  # of requests or answers: value is a share from 0 to 1
-    TIME = "time"  # a latency percentile, or the longest time without service: value is microseconds
-    COUNT = "count"  # of checks: value is a whole number
-    RATIO = "ratio"  # of repetitions that are misses: value is the largest share allowed
-    RATE = "rate"  # of false alarms: value is the most allowed per second
-
-
 _OPERATORS = {
     MetricKind.SHARE: (">=", ">"),
     MetricKind.COUNT: ("==", "<=", "<"),
@@ -76,19 +42,25 @@ class Requirement:
     of_monitor: bool = False  # it is judged on the repetitions of a fault instead of on the requests
 
     @property
+    def metric(self) -> Metric:
+        """Its row of the table. A hop keeps its name, so the percentile of a hop called `lost` is a hop's latency."""
+        metric = find_metric(self.subject)
+        is_percentile = self.kind is MetricKind.TIME and self.share < 1
+        is_namesake = is_percentile != metric.is_percentile or self.of_monitor != metric.of_monitor
+        return Metric.HOP if is_namesake else metric
+
+    @property
     def needs_fault(self) -> bool:
         """Whether only a run with an injected fault can decide it."""
-        return self.of_monitor or self.of_masking or self.of_outage
+        return self.metric.needs_fault
 
     @property
     def of_masking(self) -> bool:
-        """Whether it is `masked`, and not the latency of a hop with that name."""
-        return self.kind is MetricKind.SHARE and self.subject == MASKED
+        return self.metric is Metric.MASKED
 
     @property
     def of_outage(self) -> bool:
-        """Whether it is `time_without_service`, which is no percentile."""
-        return self.subject == TIME_WITHOUT_SERVICE and self.share == 1
+        return self.metric is Metric.TIME_WITHOUT_SERVICE
 
     @property
     def strict(self) -> bool:
@@ -118,32 +90,29 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> str:
         return ""
     name, operator, amount = (part.strip() for part in match.groups())
     statistic = _STATISTIC.search(name)
-    stages = (GET, *hops, END_TO_END, DETECTION, RECOVERY_DETECTION)
-    names = (*SHARES, MASKED, TIME_WITHOUT_SERVICE, FAILED, *COUNTS, MISSES, FALSE_ALARMS, *stages)
-    metrics = {metric: metric for metric in names} | _SYNONYMS
+    codes = {code: code for code in (*hops, *(metric.value for metric in Metric if metric is not Metric.HOP))}
+    codes |= {synonym: metric.value for metric in Metric for synonym in metric.spec.synonyms.split()}
     bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
-    if not (closest := get_close_matches(bare_name, metrics, 1, 0.75)):
+    if not (closest := get_close_matches(bare_name, codes, 1, 0.75)):
         return ""
-    metric = metrics[closest[0]]
-    is_bare = not quantities.has_unit(amount)
+    code = codes[closest[0]]
+    metric = Metric.HOP if code in hops else find_metric(code)
     operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
-    if metric in stages:
-        rank = (statistic[1] or ("50" if statistic[2] else "95")) if statistic else "95"
-        metric = f"p{rank}" if metric == GET else f"{metric}_p{rank}"
-        unit = "s" if metric.startswith((DETECTION, RECOVERY_DETECTION)) else "ms"
+    if metric.spec.kind is MetricKind.TIME:
+        unit = "s" if metric.needs_fault else "ms"
+        if metric.is_percentile:
+            rank = (statistic[1] or ("50" if statistic[2] else "95")) if statistic else "95"
+            code = f"p{rank}" if code == GET else f"{code}_p{rank}"
         operators = ("<",)
-        amounts = [amount + unit if is_bare else amount] if amount else ["5s"]
-    elif metric == TIME_WITHOUT_SERVICE:
-        operators = ("<",)
-        amounts = [f"{amount}s" if is_bare else amount] if amount else ["5s"]
-    elif metric in (*SHARES, MASKED):
+        amounts = [amount if quantities.has_unit(amount) else amount + unit] if amount else ["5s"]
+    elif metric.spec.kind is MetricKind.SHARE:
         is_all = quantities.or_none(quantities.share, amount) == 1 or amount == "100"
         operators = (">=",)
         amounts = ["99.9%"] if is_all else [amount, f"{amount}%"] if amount else ["99%"]
     else:
         operators = ("<=",) if amount.strip("0") else ("==",)
         amounts = [amount or "0"]
-    for candidate in (f"{metric}{sign}{value}" for sign in (operator, *operators) for value in amounts):
+    for candidate in (f"{code}{sign}{value}" for sign in (operator, *operators) for value in amounts):
         with suppress(ConfigurationError):
             return _parse_exactly(candidate, hops, strict=True).text
     return ""
@@ -158,11 +127,11 @@ def _parse_exactly(text: str, hops: Collection[str], *, strict: bool) -> Require
     if match is None:
         raise _make_error(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
     stage, rank, name, operator, amount = match.groups()
-    kind, subject, share = _parse_subject(text, stage, rank, name, (GET, *hops, END_TO_END))
-    if subject == MISSES and kind is MetricKind.COUNT and "%" in amount:
-        kind = MetricKind.RATIO
-    elif subject == FALSE_ALARMS and kind is MetricKind.COUNT and quantities.has_unit(amount):
-        kind = MetricKind.RATE
+    metric, subject, share = _parse_subject(text, stage, rank, name, hops)
+    kind = metric.spec.kind
+    has_unit = "%" in amount if metric.spec.kind_with_unit is MetricKind.RATIO else quantities.has_unit(amount)
+    if has_unit and metric.spec.kind_with_unit:
+        kind = metric.spec.kind_with_unit
     if operator not in _OPERATORS[kind]:
         *others, last = _OPERATORS[kind]
         raise _make_error(text, _("aquí el operador es {some} o {last}", some=", ".join(others), last=last))
@@ -171,32 +140,35 @@ def _parse_exactly(text: str, hops: Collection[str], *, strict: bool) -> Require
     except quantities.AmbiguousQuantity as exc:
         raise _make_error(text, str(exc)) from None
     share = {MetricKind.SHARE: value, MetricKind.RATIO: round(1 - value, 12)}.get(kind, share)
-    of_monitor = subject in OF_MONITOR and not (kind is MetricKind.TIME and subject in hops)  # a hop keeps its name
-    return Requirement(" ".join(text.split()), kind, subject, operator, value, share, of_monitor)
+    return Requirement(" ".join(text.split()), kind, subject, operator, value, share, metric.of_monitor)
 
 
 def _parse_subject(
-    text: str, stage: str | None, rank: str | None, name: str | None, stages: Sequence[str]
-) -> tuple[MetricKind, str, float]:
-    if stage is None and name in (*SHARES, MASKED):
-        return MetricKind.SHARE, name, 0.0
-    if stage is None and name in (FAILED, *COUNTS, MISSES, FALSE_ALARMS):
-        return MetricKind.COUNT, name, 1.0
-    if stage is None and name == TIME_WITHOUT_SERVICE:
-        return MetricKind.TIME, name, 1.0
-    if rank is not None and (stage or GET) in (*stages, DETECTION, RECOVERY_DETECTION):
+    text: str, stage: str | None, rank: str | None, name: str | None, hops: Collection[str]
+) -> tuple[Metric, str, float]:
+    """Return the metric, the name that results store, and the percentile as a share, or else 1."""
+    if stage is None and name and not find_metric(name).is_percentile:
+        return find_metric(name), name, 1.0
+    stages = [*hops, *(metric for metric in Metric if metric.is_percentile and metric is not Metric.HOP)]
+    if rank is not None and (subject := stage or GET) in stages:
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
             raise _make_error(text, _("el percentil va entre 0 y 100, sin incluirlos"))
-        return MetricKind.TIME, stage or GET, share
-    if rank is None and "_".join(filter(None, (stage, name))) in (*stages, DETECTION, RECOVERY_DETECTION):
+        return Metric.HOP if subject in hops else find_metric(subject), subject, share
+    if rank is None and "_".join(filter(None, (stage, name))) in stages:
         why = _("falta el percentil, que dice qué parte de los casos debe cumplir el tiempo: p95 son 95 de cada 100")
         raise _make_error(text, why)
-    metrics = [*SHARES, *COUNTS, FAILED, "p99", *(f"{stage}_p99" for stage in stages)]
-    metrics += [MASKED, TIME_WITHOUT_SERVICE, f"{DETECTION}_p95", f"{RECOVERY_DETECTION}_p95", MISSES, FALSE_ALARMS]
-    raise _make_error(
-        text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=", ".join(metrics))
-    )
+    known = ", ".join(_iter_known_names(hops))
+    raise _make_error(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=known))
+
+
+def _iter_known_names(hops: Collection[str]) -> Iterator[str]:
+    """Yield each metric as its example writes it, such as `lost` and `detection_p95`."""
+    for metric in Metric:
+        if metric is Metric.HOP:
+            yield from (f"{stage}_p99" for stage in (GET, *hops))
+        else:
+            yield re.split("[<>=]", metric.spec.example)[0]
 
 
 def _parse_value(text: str, kind: MetricKind, amount: str, strict: bool) -> float:

@@ -13,7 +13,8 @@ from experimento.judgement.models import RequirementResult, Summary
 from experimento.reconciliation.told_answers import CLIENT_WITNESS
 from experimento.reports.advice import build_open_load_command
 from experimento.runs.records import Record
-from experimento.stats.requirements import MetricKind, parse_requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import Verdict
 from experimento.workload.arrivals import LONGEST, MOST_PER_USER
 from experimento.workload.load import ClosedModel

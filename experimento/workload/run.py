@@ -34,8 +34,9 @@ from experimento.runs.edits import warn_of_edits_during_load
 from experimento.runs.records import ConnectionMode, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
+from experimento.stats.metrics import MetricKind
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
-from experimento.stats.requirements import MetricKind, Requirement
+from experimento.stats.requirements import Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence.interface import EvidenceSource, make_evidence, make_witness_watch

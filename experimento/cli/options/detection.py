@@ -16,7 +16,8 @@ from experimento.judgement.incidents import CALL_CENTER
 from experimento.output.terminal import echo
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
-from experimento.stats.requirements import DETECTION, FALSE_ALARMS, MetricKind, Requirement
+from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.requirements import Requirement
 from experimento.system.file.fault_tables import MOST_REPETITIONS, Monitor
 from experimento.system.reading import System
 
@@ -47,7 +48,7 @@ def plan_watch(ctx: click.Context, wanted: Sequence[Requirement], monitor: Monit
 def _find_time_limit(of_monitor: Sequence[Requirement], monitor: Monitor | None) -> float | None:
     """Return the longest time that a requirement allows. Raises UsageError if the monitor's timeout is shorter."""
     timeout = monitor.timeout if monitor else None
-    if timeout and any(item.subject == DETECTION and item.value > timeout * 1e6 for item in of_monitor):
+    if timeout and any(item.metric is Metric.DETECTION and item.value > timeout * 1e6 for item in of_monitor):
         message = _("El timeout de [monitor] ({timeout}) es menor que el tiempo de detección exigido.",
                     timeout=format_duration(timeout * 1e6))  # fmt: skip
         raise click.UsageError(message)
@@ -96,7 +97,7 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
         )
         echo(warning, err=True)
         healthy = 0.0
-    if not explicit_times and (not wanted or any(requirement.subject == FALSE_ALARMS for requirement in of_monitor)):
+    if not explicit_times and (not wanted or any(item.metric is Metric.FALSE_ALARMS for item in of_monitor)):
         healthy = max(healthy, _LEAST_WATCH)
     return RepeatPlan(
         times=times,

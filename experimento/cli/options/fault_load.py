@@ -26,7 +26,8 @@ from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.runs.models import FileEntry
 from experimento.stats.formatting import format_duration
-from experimento.stats.requirements import RECOVERY_DETECTION, Requirement
+from experimento.stats.metrics import Metric
+from experimento.stats.requirements import Requirement
 from experimento.system.file.schema import NEEDS_REQUESTS
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
@@ -143,7 +144,7 @@ def _plan_detection(
     """Return how the monitor is watched; None for a single injection. Raises UsageError for what cannot be judged."""
     own_faults = [fault for fault in faults if fault.is_own]
     for requirement in required:
-        needs_end = requirement.of_masking or requirement.of_outage or requirement.subject == RECOVERY_DETECTION
+        needs_end = requirement.of_masking or requirement.of_outage or requirement.metric is Metric.RECOVERY_DETECTION
         if own_faults and needs_end:
             message = N_(
                 "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice."

@@ -11,8 +11,9 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
+from experimento.stats.metrics import Metric
 from experimento.stats.outage import parse_outage
-from experimento.stats.requirements import DEFAULT, MetricKind, Requirement, parse_requirement
+from experimento.stats.requirements import DEFAULT, Requirement, parse_requirement
 
 if TYPE_CHECKING:
     from experimento.system.reading import System
@@ -99,7 +100,7 @@ def choose_test_requirements(
 
 
 def _find_service_target(wanted: Sequence[Requirement]) -> float | None:
-    return next((item.value for item in wanted if item.kind is MetricKind.SHARE and item.subject == "service"), None)
+    return next((item.value for item in wanted if item.metric is Metric.SERVICE), None)
 
 
 def get_sequential_target(wanted: Sequence[Requirement]) -> float:

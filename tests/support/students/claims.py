@@ -5,12 +5,13 @@ from collections.abc import Iterator, Sequence
 from math import inf
 from statistics import median_low
 
-from experimento.comparison.gains import Benefit, list_gains
+from experimento.comparison.gains import list_gains
 from experimento.comparison.judged import JudgedSides
 from experimento.comparison.page import choose_tone
 from experimento.comparison.statements import state_figure
 from experimento.exits import Exit
 from experimento.output.document import Tone
+from experimento.stats.metrics import Benefit
 from tests.support.students.logs import Logs, count_good, list_detection_times, list_outage_times
 from tests.support.students.pairs import Pair
 

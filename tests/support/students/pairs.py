@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass, replace
 
-from experimento.comparison.gains import Benefit
+from experimento.stats.metrics import Benefit
 
 _OPEN_LOAD = "--rate 60/s"  # a closed one cannot be shorter than 10 s
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.comparison.gains import Benefit
 from experimento.comparison.judged import judge_sides
+from experimento.stats.metrics import Benefit
 from tests.support.students.claims import iter_false_claims
 from tests.support.students.pairs import draw_pair
 from tests.support.students.stored import load_pair

@@ -7,7 +7,8 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.cli import load
-from experimento.stats.requirements import MetricKind, parse_requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import parse_requirement
 from tests.unit.experimento.faults.test_fault_verdicts import describe, order_of, show
 from tests.unit.experimento.workload.test_load_options import planned
 

@@ -1,7 +1,8 @@
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.stats.requirements import DEFAULT, MetricKind, parse_requirement
+from experimento.stats.metrics import MetricKind
+from experimento.stats.requirements import DEFAULT, parse_requirement
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from flask.testing import FlaskClient
 
 from comun.access import make_guard
 from comun.middleware import wrap_wsgi
-from experimento.stats.requirements import MetricKind
+from experimento.stats.metrics import MetricKind
 from monitor.web import create_app
 from observatorio.panel.responses import REQUIREMENT_KINDS
 from observatorio.panel.run_process import Order, RunProcess, RunRefused
