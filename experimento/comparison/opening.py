@@ -26,7 +26,7 @@ from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
 
 Row = Sequence[Text]
-_quote = partial(Untrusted, limit=1_000)
+quote = partial(Untrusted, limit=1_000)
 
 
 def build_run_opening(
@@ -40,7 +40,7 @@ def build_run_opening(
     ]
     return [
         build_procedure([[judged]], fault_name, fault_title),
-        Paragraph([Styled(_quote(" ".join(state_results(judged, requirements))), bold=True)]),
+        Paragraph([Styled(quote(" ".join(state_results(judged, requirements))), bold=True)]),
         *chart,
         Table([_("Requisito"), _("Resultado"), _("Por qué")], rows, is_prose=True),
         Paragraph([f"{note}." for note in list_usual_answers(judged)], Emphasis.NOTE),
@@ -55,14 +55,14 @@ def build_procedure(sides: Sequence[Side], fault_name: str, fault_title: str) ->
 
 def label_text(label: str, text: str) -> Text:
     """Return a line such as "**Load**: 20 requests a second"."""
-    return [Styled(label, bold=True), ": ", _quote(text)]
+    return [Styled(label, bold=True), ": ", quote(text)]
 
 
 def list_requirement_rows(requirements: Sequence[Requirement], sides: Sequence[Side]) -> list[Row]:
     """Return a row for each requirement: its words and its text, and then its verdict and figure on each side."""
     return [
         [
-            [_quote(spell_requirement(requirement)), " ", Styled(_quote(requirement.text), code=True)],
+            [quote(spell_requirement(requirement)), " ", Styled(quote(requirement.text), code=True)],
             *(_format_requirement(requirement.text, side) for side in sides),
         ]
         for requirement in requirements
