@@ -27,14 +27,16 @@ from experimento.runs.run_folder import Run
 from experimento.stats.bursts import Burst, compute_start_costs, estimate_usual_share, find_bursts, is_burst_over
 from experimento.stats.intervals import Flags, Floats, longest_failure_run
 
-_SLOW_FACTOR = 3  # a request hangs if it takes this many times the p90 before the first fault, and also:
-_HANG = 1_000_000  # this long,
-_STALL = 250_000  # or this long, if nobody is answered meanwhile, just after an injection
+_SLOW_FACTOR = 3  # only a request that takes this many times the p90 before the first fault can count as hung
+_HANG = 1_000_000  # it must also take this long
+_STALL = 250_000  # this long is enough just after an injection, if nobody is answered meanwhile
 _ODDS = 300  # against chance, for a burst to count
-_ODDS_IF_FLAWLESS = 10  # for one that begins with the injection, if the symptom never occurs outside the faults
+_ODDS_IF_FLAWLESS = 10  # enough for a burst that begins with the injection, if its symptom never occurs otherwise
 _ODDS_TO_SUSPECT = 5  # a weaker burst does not count, but it prevents a pass
+_ONSET_REQUESTS = 2  # a burst that begins within so many requests after an injection begins with it
 _FLAWLESS_SAMPLE = 500  # after so many requests without a symptom, even 1 % of it is unlikely to be usual
 _USUAL_STREAK = 5  # a streak this long before the first fault shows that the service has bursts of its own
+_STREAK_FACTOR = 2  # a later burst is certain if it has over this many times the failures of that streak
 _STABLE_TIME = 2_000_000  # of service, after which a further burst is another outage
 
 
@@ -43,13 +45,13 @@ class Outage(NamedTuple):
 
     fault: ActiveFault
     start: float  # the injection, unless a later outage was longer than the first
-    first_back: float  # when service returned for the first time
+    first_return: float  # when service returned for the first time
     parts: int  # the outages that followed this injection; the durations are those of the longest
     duration: float  # the best estimate
-    shortest: float  # service was certainly away for this long; always finite
+    shortest: float  # service was certainly down for this long; always finite
     longest: float  # with the failures that may or may not be usual ones
     silence: float  # the longest time without a good answer, from the return of service until the undo
-    resolution: float
+    resolution: float  # by how much the time between requests may lengthen a duration
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -69,9 +71,9 @@ class _Symptom(NamedTuple):
     """One way of being without service, and how common it is outside the faults."""
 
     flags: Flags
-    usual: float  # share
-    flawless: int = 0  # the number of requests outside the faults, if none of them had it
-    usual_streak: int = 0
+    usual_share: float
+    flawless_requests: int = 0  # the number of requests outside the faults; 0 if any of them had the symptom
+    usual_streak: int = 0  # its longest streak before the first fault; 0 if that is below `_USUAL_STREAK`
 
 
 class _End(NamedTuple):
@@ -102,6 +104,18 @@ class _Candidate(NamedTuple):
         return self.confidence is not _Confidence.POSSIBLE
 
 
+class _Span(NamedTuple):
+    """The time from the start of an outage until service returned after one of its candidates."""
+
+    candidate: _Candidate
+    start: float
+    end: float
+
+    @property
+    def duration(self) -> float:
+        return self.end - self.start
+
+
 def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutService | None:
     """Return the summary's figure; None if no request with a known result followed an injection."""
     outages = measure_outages(run, measures)
@@ -116,12 +130,14 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
         "resolution": round(max(outage.resolution for outage in outages)),
         "gaps": gaps,
     }
-    margin = 0.0
+    # Witnesses bound an outage between 3 s and 4 s. The figure is 4 s, and its resolution grows by 1 s.
+    witness_margin = 0.0
     if run.ends:
         best_case = max(outage.duration for outage in measure_outages(run, measures, assume_earliest=True))
-        margin = longest - best_case if longest > best_case else 0.0
-        figure["resolution"] += _round_if_finite(margin) or 0
-    if margin == inf or run.plan.get("buffered_witnesses") or (not longest and is_work_untimed(run, measures)):
+        witness_margin = longest - best_case if longest > best_case else 0.0
+        figure["resolution"] += _round_if_finite(witness_margin) or 0
+    may_hide_late_work = not longest and is_work_untimed(run, measures)
+    if witness_margin == inf or run.plan.get("buffered_witnesses") or may_hide_late_work:
         figure["unmeasured"] = ["longest"]
     return figure
 
@@ -148,8 +164,11 @@ def measure_outages(
     windows = [(requests.due >= start) & (requests.due < end) for start, end in pairwise(starts)]
     symptoms = [_learn_symptom(flags, requests, faults, windows) for flags in requests.symptoms if flags.any()]
     outages: list[Outage] = []
+    next_return = inf  # an outage may run into the next injection, so measure the last one first
     for fault, window in reversed(list(zip(faults, windows, strict=True))):
-        outages.append(_measure_outage(fault, window, requests, symptoms, outages[-1] if outages else None))
+        outage = _measure_outage(fault, window, requests, symptoms, next_return)
+        outages.append(outage)
+        next_return = outage.first_return
     return outages[::-1]
 
 
@@ -159,15 +178,14 @@ def _round_if_finite(time: float) -> int | None:
 
 def _reopen_maintenance(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> tuple[Run, Measures]:
     """Put back the requests of the maintenance windows that meet a fault. Its outage is excused, but it took place."""
-    first = min((record.intended for record in run.records), default=0)
+    load_start = min((record.intended for record in run.records), default=0)
+
+    def meets_fault(window: Sequence[float]) -> bool:
+        start, end = (load_start + seconds * 1e6 for seconds in window)
+        return any(start <= fault.undone and fault.started <= end for fault in faults)
+
     windows = run.plan.get("maintenance", ())
-    unrelated = [
-        window
-        for window in windows
-        if not any(
-            first + window[0] * 1e6 <= fault.undone and fault.started <= first + window[1] * 1e6 for fault in faults
-        )
-    ]
+    unrelated = [window for window in windows if not meets_fault(window)]
     if len(unrelated) == len(windows):
         return run, measures
     run = replace(run, plan={**run.plan, "maintenance": unrelated})
@@ -175,6 +193,7 @@ def _reopen_maintenance(run: Run, measures: Measures, faults: Sequence[ActiveFau
 
 
 def _read_requests(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> _Requests:
+    """Return the requests with their symptoms. With a usual p90 of 0.5 s, an answer is late after 1.5 s."""
     records = run.counted
     lag = np.array([record.lag or 0 for record in records], float)  # the generator's delay is not the service's
     sent = measures.intended + lag
@@ -188,19 +207,21 @@ def _read_requests(run: Run, measures: Measures, faults: Sequence[ActiveFault]) 
 
     usual_latencies = latency[is_served & (ended < faults[0].started) & np.isfinite(latency)]
     median, p90 = np.quantile(usual_latencies, (0.5, 0.9)) if len(usual_latencies) else (0.0, 0.0)
-    patience = max(_STALL, _SLOW_FACTOR * float(p90))
+    slow_limit = max(_STALL, _SLOW_FACTOR * float(p90))
     is_stalled = _flag_stalled(sent, ended[is_answered], faults)
-    is_slow = latency > np.where(is_stalled, patience, max(patience, _HANG))
+    is_slow = latency > np.where(is_stalled, slow_limit, max(slow_limit, _HANG))
     is_late = is_answered & (is_slow | ~is_served)
 
     # Refused connections are a symptom of their own, so that a service's usual 500s do not hide a few of them.
     outcomes = np.array([record.outcome.value for record in records], str)[rows]
     symptoms = [is_late, *(~is_answered & (outcomes == outcome.value) for outcome in RequestOutcome)]
     if are_answers_comparable(run):
-        symptoms.append((measures.answered & ~measures.available)[rows] & ~is_late)
+        is_told_unavailable = (measures.answered & ~measures.available)[rows]
+        symptoms.append(is_told_unavailable & ~is_late)
     is_unfinished = measures.accepted[rows] & ~is_answered
-    due = np.where(is_unfinished, sent + patience, np.clip(ended, sent, sent + patience))
-    return _Requests(sent, ended, due, ~np.any(symptoms, axis=0), is_late, symptoms, float(median))
+    due = np.where(is_unfinished, sent + slow_limit, np.clip(ended, sent, sent + slow_limit))
+    is_good = ~np.any(symptoms, axis=0)
+    return _Requests(sent, ended, due, is_good, is_late, symptoms, float(median))
 
 
 def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[ActiveFault]) -> Flags:
@@ -219,7 +240,10 @@ def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[ActiveFau
 def _learn_symptom(
     flags: Flags, requests: _Requests, faults: Sequence[ActiveFault], windows: Sequence[Flags]
 ) -> _Symptom:
-    """Learn how common a symptom is from the requests that met neither a fault nor its outage."""
+    """Learn how common a symptom is from the requests that met neither a fault nor its outage.
+
+    A service answers 500 to one request in ten. Such answers under the fault then need a denser burst to count.
+    """
     is_sampled = flags | requests.is_good
     is_before = is_sampled & (requests.due < faults[0].started)
     is_outside = is_sampled.copy()
@@ -235,9 +259,10 @@ def _learn_symptom(
         for burst in _find_symptom_bursts(guess, rows, requests, fault, _ODDS):
             is_outside[rows[burst.first : burst.last + 1]] = False
 
-    flawless = 0 if flags[is_outside].any() else int(is_outside.sum())
+    flawless_requests = 0 if flags[is_outside].any() else int(is_outside.sum())
     streak = longest_failure_run(flags[is_before])
-    return _Symptom(flags, estimate_usual_share(flags[is_outside]), flawless, streak if streak >= _USUAL_STREAK else 0)
+    usual_streak = streak if streak >= _USUAL_STREAK else 0
+    return _Symptom(flags, estimate_usual_share(flags[is_outside]), flawless_requests, usual_streak)
 
 
 def _find_symptom_bursts(
@@ -248,27 +273,32 @@ def _find_symptom_bursts(
     if not failed.any():
         return ()
     injected, undoing, undone = np.searchsorted(requests.sent[rows], (fault.injected, fault.undoing, fault.undone))
-    costs = compute_start_costs(len(rows), [(0, injected), (undoing, max(undoing, undone))], odds)
-    if symptom.flawless:
-        onset = slice(injected + 2)
+    during_injection = (0, injected)
+    during_undo = (undoing, max(undoing, undone))
+    costs = compute_start_costs(len(rows), [during_injection, during_undo], odds)
+    if symptom.flawless_requests:  # two refusals just after a crash count, if the service never refuses otherwise
+        onset = slice(injected + _ONSET_REQUESTS)
         costs[onset] = np.minimum(costs[onset], log(_ODDS_IF_FLAWLESS))
-    return find_bursts(failed, symptom.usual, costs)
+    return find_bursts(failed, symptom.usual_share, costs)
 
 
 def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, fault: ActiveFault) -> Iterator[_Candidate]:
-    """Yield each stretch of a symptom that may be an outage."""
+    """Yield each stretch of a symptom that may be an outage.
+
+    A service fails 6 times in a row before the fault. Long after the injection, it takes 13 failures to be certain.
+    """
     rows = np.flatnonzero(window & (symptom.flags | requests.is_good))
     failed = symptom.flags[rows]
 
     def describe_burst(burst: Burst, confidence: _Confidence) -> _Candidate:
         end = _locate_end(rows[burst.first : burst.last + 1], window, requests)
-        if not is_burst_over(burst, failed, symptom.usual):
+        if not is_burst_over(burst, failed, symptom.usual_share):
             end = end._replace(first_seen_up=inf)
         return _Candidate(float(requests.sent[rows[burst.first]]), end, confidence)
 
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS):
         begins_with_fault = requests.sent[rows[burst.first]] < fault.injected + _HANG
-        is_longer_than_usual = failed[burst.first : burst.last + 1].sum() > 2 * symptom.usual_streak
+        is_longer_than_usual = failed[burst.first : burst.last + 1].sum() > _STREAK_FACTOR * symptom.usual_streak
         is_unusual = begins_with_fault or is_longer_than_usual
         yield describe_burst(burst, _Confidence.CERTAIN if is_unusual else _Confidence.POSSIBLE)
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS_TO_SUSPECT):
@@ -277,8 +307,8 @@ def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, faul
 
     # One failure under the fault is no burst, but the service was never seen to fail otherwise.
     scattered = rows[failed & (requests.sent[rows] <= fault.undone)]
-    if symptom.flawless and len(scattered):
-        confidence = _Confidence.LIKELY if symptom.flawless >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
+    if symptom.flawless_requests and len(scattered):
+        confidence = _Confidence.LIKELY if symptom.flawless_requests >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
         start = float(requests.sent[scattered[0]])
         yield _Candidate(start, _locate_end(scattered, window, requests), confidence, is_burst=False)
 
@@ -292,7 +322,8 @@ def _list_outage_starts(fault: ActiveFault, candidates: Sequence[_Candidate]) ->
     up_since = -inf
     has_had_outage = False
     for burst in sorted((candidate for candidate in candidates if candidate.is_burst), key=lambda burst: burst.start):
-        if burst.does_count and has_had_outage and burst.start - up_since >= _STABLE_TIME:
+        follows_stable_service = has_had_outage and burst.start - up_since >= _STABLE_TIME
+        if burst.does_count and follows_stable_service:
             starts.append(burst.start)
         has_had_outage |= burst.does_count
         # The same burst may also be a suspect. Sorting is stable, so that one comes second.
@@ -303,62 +334,63 @@ def _list_outage_starts(fault: ActiveFault, candidates: Sequence[_Candidate]) ->
 def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _End:
     """Return the end of a burst of these rows.
 
-    A request that is answered late waited until then. One that times out shows only the client's patience, so it ends
+    A request that is answered late waited until then. One that times out shows only the client's timeout, so it ends
     as soon as a later request is served.
     """
     bad_rows = rows[~requests.is_good[rows]]
-    last = bad_rows[-1]
-    late_answer = requests.ended[rows[requests.is_late[rows]]].max(initial=0)
-    later = last + np.flatnonzero((window & requests.is_good)[last:])
+    last_bad = bad_rows[-1]
+    last_late_answer = requests.ended[rows[requests.is_late[rows]]].max(initial=0)
+    later_good = last_bad + np.flatnonzero((window & requests.is_good)[last_bad:])
     # A request that was sent in the last moment of a pause looks good, but it was not served until the pause ended.
-    served_at = np.maximum(requests.sent[later], requests.ended[later] - requests.usual_latency)
+    served_at = np.maximum(requests.sent[later_good], requests.ended[later_good] - requests.usual_latency)
     next_served = served_at.min(initial=inf)
-    if len(later) and requests.is_late[last]:  # a closed load's users may pause before they ask again
-        next_served = min(next_served, requests.ended[last])
-    first_seen_up = max(next_served, late_answer)
-    last_seen_down = min(first_seen_up, max(requests.sent[last], requests.ended[bad_rows].max()))
+    if len(later_good) and requests.is_late[last_bad]:  # a closed load's users may pause before they ask again
+        next_served = min(next_served, requests.ended[last_bad])
+    first_seen_up = max(next_served, last_late_answer)
+    last_seen_down = min(first_seen_up, max(requests.sent[last_bad], requests.ended[bad_rows].max()))
     return _End(float(last_seen_down), float(first_seen_up))
 
 
 def _measure_outage(
-    fault: ActiveFault, window: Flags, requests: _Requests, symptoms: Sequence[_Symptom], following: Outage | None
+    fault: ActiveFault, window: Flags, requests: _Requests, symptoms: Sequence[_Symptom], next_return: float
 ) -> Outage:
-    """Return one injection's outage. `following` is that of the next injection, into which this one may run."""
+    """Return one injection's outage. `next_return` is the next injection's `first_return`; infinite for the last."""
     sent = requests.sent[window]
     if not len(sent):
-        return Outage(fault, fault.started, inf, 1, inf, 0.0, inf, 0.0, 0.0)
+        return Outage(
+            fault, fault.started, inf, parts=1, duration=inf, shortest=0.0, longest=inf, silence=0.0, resolution=0.0
+        )
     candidates = [candidate for symptom in symptoms for candidate in _iter_candidates(symptom, window, requests, fault)]
-    counted = [candidate for candidate in candidates if candidate.does_count]
-    certain = [candidate for candidate in candidates if candidate.confidence is _Confidence.CERTAIN]
     starts = _list_outage_starts(fault, candidates)
+    spans = [_locate_span(candidate, starts, next_return) for candidate in candidates]
+    counted = [span for span in spans if span.candidate.does_count]
+    certain = [span for span in spans if span.candidate.confidence is _Confidence.CERTAIN]
 
-    def find_start(candidate: _Candidate) -> float:
-        return max((start for start in starts if start <= candidate.end.last_seen_down), default=fault.started)
-
-    def find_return(candidate: _Candidate) -> float:
-        if candidate.end.first_seen_up == inf and following:
-            # If the next fault went unnoticed, its requests show that this outage was over.
-            return following.first_back
-        return max(find_start(candidate) + 1, candidate.end.first_seen_up)
-
-    def measure(candidate: _Candidate) -> float:
-        return find_return(candidate) - find_start(candidate)
-
-    worst = max(counted, key=measure, default=None)
-    first_outage = [candidate for candidate in counted if find_start(candidate) == fault.started]
-    last_back = max(map(find_return, counted), default=fault.started)
-    seen_ends = [candidate.end for candidate in counted if candidate.end.first_seen_up < inf]
+    worst = max(counted, key=lambda span: span.duration, default=None)
+    last_return = max((span.end for span in counted), default=fault.started)
+    seen_ends = [span.candidate.end for span in counted if span.candidate.end.first_seen_up < inf]
     return Outage(
         fault,
-        start=find_start(worst) if worst else fault.started,
-        first_back=max(map(find_return, first_outage), default=fault.started),
+        start=worst.start if worst else fault.started,
+        first_return=max((span.end for span in counted if span.start == fault.started), default=fault.started),
         parts=len(starts),
-        duration=measure(worst) if worst else 0.0,
-        shortest=max([0.0, *(candidate.end.last_seen_down - find_start(candidate) for candidate in certain)]),
-        longest=max(map(measure, candidates), default=0.0),
-        silence=_measure_silence(requests, last_back, min(fault.undoing, float(sent[-1]))),
+        duration=worst.duration if worst else 0.0,
+        shortest=max([0.0, *(span.candidate.end.last_seen_down - span.start for span in certain)]),
+        longest=max((span.duration for span in spans), default=0.0),
+        silence=_measure_silence(requests, last_return, min(fault.undoing, float(sent[-1]))),
         resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
     )
+
+
+def _locate_span(candidate: _Candidate, starts: Sequence[float], next_return: float) -> _Span:
+    """Return a candidate's span. `starts` are those of the injection's outages, and the first is the injection.
+
+    A cache hides a fault for 6 s, and then requests fail for 4 s. The span begins at the injection, and lasts 10 s.
+    """
+    start = max((start for start in starts if start <= candidate.end.last_seen_down), default=starts[0])
+    if candidate.end.first_seen_up == inf:  # only the requests of the next injection can show that it was over
+        return _Span(candidate, start, next_return)
+    return _Span(candidate, start, max(start + 1, candidate.end.first_seen_up))  # a duration of 0 would mean no outage
 
 
 def _measure_spacing(sent: Floats) -> float:
@@ -371,7 +403,10 @@ def _measure_spacing(sent: Floats) -> float:
 
 
 def _measure_silence(requests: _Requests, start: float, end: float) -> float:
-    """Return the longest time without a good answer that begins between two moments. An outage could hide in it."""
+    """Return the longest time without a good answer that begins between two moments.
+
+    With one request every 3 s, an outage of 2 s could pass unseen.
+    """
     if start == inf:
         return 0.0
     answers = np.sort(requests.ended[requests.is_good] - requests.usual_latency)
