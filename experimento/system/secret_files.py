@@ -32,30 +32,26 @@ _OTHER_LINE = re.compile(r"[#;!].*|\[.*\]|(?i:@?echo off|rem .*)|")  # a comment
 def holds_credentials(name: str, content: bytes, *, is_program: bool) -> bool:
     """Return whether a file is of the kind of `.env`, by its path within the system or by its lines."""
     path = PurePosixPath(name)
-    if _assigns_credential(content):
+    is_examined = len(content) <= _LARGEST_SETTINGS
+    text = content.replace(b"\0", b"").decode("ascii", errors="ignore") if is_examined else ""  # also reads UTF-16
+    if _assigns_credential(text):
         return True
     if is_program:  # `auth.py` and `password_reset.js` are code
         return bool(_SECRETS_NOUN.fullmatch(path.stem.lower()))
     is_in_secrets_folder = any(_SECRETS_NOUN.fullmatch(folder.lower()) for folder in path.parent.parts)
     has_known_name = any(fnmatch(path.name.lower(), pattern) for pattern in _NAMES)
     is_named_as_secret = path.suffix.lower() in _SETTINGS_SUFFIXES and is_secret_field(path.stem)
-    has_secret_setting = path.suffix.lower() in _STRUCTURED_SUFFIXES and _sets_credential(content)
+    has_secret_setting = path.suffix.lower() in _STRUCTURED_SUFFIXES and _sets_credential(text)
     return has_known_name or is_in_secrets_folder or is_named_as_secret or has_secret_setting
 
 
-def _sets_credential(content: bytes) -> bool:
+def _sets_credential(text: str) -> bool:
     """Return whether a file such as `compose.yml` spells out a credential. `password: ${DB_PASSWORD}` does not."""
-    if len(content) > _LARGEST_SETTINGS:
-        return False
-    text = content.replace(b"\0", b"").decode("ascii", errors="ignore")
     return any(map(is_secret_field, _LITERAL_SETTING.findall(text))) or any(find_credentials(text))
 
 
-def _assigns_credential(content: bytes) -> bool:
+def _assigns_credential(text: str) -> bool:
     """Return whether a file has only lines such as `NAME=value`, and a credential among them."""
-    if len(content) > _LARGEST_SETTINGS:
-        return False
-    text = content.replace(b"\0", b"").decode("ascii", errors="ignore")  # also reads UTF-16
     lines = [line for line in map(str.strip, text.splitlines()) if not _OTHER_LINE.fullmatch(line)]
     names = [assignment["name"] for line in lines if (assignment := _ASSIGNMENT.match(line))]
     if not names or len(names) < len(lines):
