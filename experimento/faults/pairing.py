@@ -183,8 +183,7 @@ def _pair_by_id(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout:
     for alarm in alarms:
         if not (candidates := faults_by_id[alarm.line.id]):
             continue
-        _distance, position = min((abs(alarm.at - fault.at), index) for index, fault in enumerate(candidates))
-        fault = candidates[position]
+        fault = min(candidates, key=lambda candidate: abs(alarm.at - candidate.at))
         if fault.answer:
             alarm.standing = Standing.IGNORED
         else:
