@@ -14,9 +14,9 @@ from comun.messages import Route
 from comun.messaging.bus import Bus
 from comun.store.probe_leases import ProbeLeases
 from observatorio.watch import targets_file
-from receptor_de_callcenter import draws
 from receptor_de_callcenter.availability import AnswerModel, bernoulli, count_draws, draw_number
 from receptor_de_callcenter.background import Background, with_answer
+from receptor_de_callcenter.compat import prefer_edited_bernoulli
 from receptor_de_callcenter.components import Ask
 from receptor_de_callcenter.draws import Decide
 from receptor_de_callcenter.named_targets import NamedTargets
@@ -43,9 +43,7 @@ class Dispatcher:
         elif concurrency != 1:
             with use_session_language():
                 raise TypeError(_("concurrency es para una función propia; para un modelo, use RECEPTOR_CONCURRENCY"))
-        if draw_number is not draws.draw_number:  # a kept `availability.py` of 1.8.0 draws without asking `bernoulli`
-            is_available = draws.prefer_edited_bernoulli(bernoulli, is_available)
-        receptor.is_available = is_available
+        receptor.is_available = prefer_edited_bernoulli(bernoulli, is_available, draw_number)
         if named is None:
             named = NamedTargets.make_or_exit(
                 targets_file.load_or_exit(receptor.settings), bus.store, receptor.settings

@@ -9,67 +9,29 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import lru_cache
-
-from comun.errors import WrongResult
+from typing import Any
 
 Decide = Callable[[str, float, int], object]  # a check's id, the availability and the seed → a bool or a Status
-Bernoulli = Callable[[float, int, str], object]  # the same, with the arguments of `availability.bernoulli`
 DrawCounts = dict[tuple[str, bytes], int]  # a check's id and a purpose → the draws that one task has made
 
-_BELOW_ANY_AVAILABILITY = -(2**-53)
-_BELOW_NO_AVAILABILITY = 1.0
 # By id and not by thread, because a slow model draws in the thread of the probes.
 _draw_counts_by_check: dict[str, DrawCounts] = {}
-_obeyed: ContextVar[tuple[Bernoulli, float] | None] = ContextVar("obeyed", default=None)
+_obeyed: ContextVar[Any] = ContextVar("obeyed", default=None)  # set by `compat.obey_bernoulli`
 
 
 def draw_number(check_id: str, seed: int) -> float:
-    """Return a check's next random number, from 0 to 1. Each task starts again from the first.
-
-    Within `obey_bernoulli`, the number is below the availability exactly if `bernoulli` answers "available".
-    """
+    """Return a check's next random number, from 0 to 1. Each task starts again from the first."""
     draw_seed = take_next_seed(seed, check_id)
     number = scale_to_unit(hash_id(draw_seed, check_id))
     obeyed = _obeyed.get()
-    if obeyed is None:
-        return number
-
-    bernoulli, availability = obeyed
-    answer = bernoulli(availability, draw_seed, check_id)
-    if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
-        raise WrongResult(bernoulli, answer, "bool | Status")
-    if bool(answer) == (number < availability):  # always, unless a user has edited `bernoulli`
-        return number
-    return _BELOW_ANY_AVAILABILITY if answer else _BELOW_NO_AVAILABILITY
+    if obeyed is not None:  # the number stays the same, unless a user has edited `bernoulli`
+        number = obeyed.adjust(number, draw_seed, check_id)
+    return number
 
 
 def decide_by_number(check_id: str, availability: float, seed: int) -> bool:
     """Decide an answer where `is_available` of `tasks.py` does not, as for a named target."""
     return draw_number(check_id, seed) < availability
-
-
-@contextmanager
-def obey_bernoulli(bernoulli: Bernoulli, availability: float) -> Iterator[None]:
-    """Let `bernoulli` decide each draw within the block, so that its edits combine with those of `is_available`.
-
-    A student sets 50 % in `bernoulli`, and draws up to three times in `is_available`. That gives 87.5 %.
-    """
-    token = _obeyed.set((bernoulli, availability))
-    try:
-        yield
-    finally:
-        _obeyed.reset(token)
-
-
-def prefer_edited_bernoulli(bernoulli: Bernoulli, is_available: Decide) -> Decide:
-    """Return a `Decide` that takes the answer of `bernoulli` wherever an edit has changed it."""
-
-    def decide(check_id: str, availability: float, seed: int) -> object:
-        answer = bernoulli(availability, seed, check_id)
-        shipped_answer = scale_to_unit(hash_id(seed, check_id)) < availability
-        return is_available(check_id, availability, seed) if answer == shipped_answer else answer
-
-    return decide
 
 
 @contextmanager
@@ -93,8 +55,9 @@ def draw_bits(seed: int, check_id: str, purpose: bytes = b"") -> int:
 def take_next_seed(seed: int, check_id: str, purpose: bytes = b"") -> int:
     """Count a draw, and return its seed: `seed` for the first, and another one for each retry."""
     counts = _draw_counts_by_check.get(check_id, {})
-    earlier_draws = counts.get((check_id, purpose), 0)
-    counts[check_id, purpose] = earlier_draws + 1
+    key = (check_id, purpose)
+    earlier_draws = counts.get(key, 0)
+    counts[key] = earlier_draws + 1
     return hash_id(seed, str(earlier_draws)) if earlier_draws else seed
 
 

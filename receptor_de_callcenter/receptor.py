@@ -15,10 +15,10 @@ from comun.store.receptor_choice import ActiveReceptor
 from observatorio.probes import build_probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.probe_queue import ProbeQueue
-from receptor_de_callcenter.asking import Answer, answer_for
 from receptor_de_callcenter.availability import bernoulli
+from receptor_de_callcenter.compat import Answer, answer_for, obey_bernoulli
 from receptor_de_callcenter.components import build_default_target
-from receptor_de_callcenter.draws import Decide, decide_by_number, obey_bernoulli
+from receptor_de_callcenter.draws import Decide, decide_by_number
 from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
 from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulate_attempt, simulated_cause
 

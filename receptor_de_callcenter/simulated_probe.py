@@ -1,9 +1,7 @@
 """Ask a simulated model about a check, at once or as a probe that takes its time."""
 
 import asyncio
-import inspect
 import time
-from dataclasses import replace
 
 from comun.causes import SIMULATED, Cause, Code
 from comun.config.receptor_model import Model
@@ -11,11 +9,11 @@ from comun.messages import Status
 from observatorio.probes.base import Probe
 from observatorio.probes.failures import Failure
 from receptor_de_callcenter.availability import Behaviour, bernoulli, simulate_response
-from receptor_de_callcenter.draws import Decide, decide_by_number, obey_bernoulli, take_next_seed
+from receptor_de_callcenter.compat import is_before_1_8, obey_bernoulli, simulate_before_1_8
+from receptor_de_callcenter.draws import Decide, decide_by_number
 
 MALFORMED = Cause(Code.PROTOCOL, "malformed")  # the simulated option of that name
-# False if the user has kept an `availability.py` from before 1.8.0.
-_TAKES_IS_AVAILABLE = "is_available" in inspect.signature(simulate_response).parameters
+_IS_BEFORE_1_8 = is_before_1_8(simulate_response)  # if the user has kept such an `availability.py`
 
 
 class SimulatedProbe(Probe):
@@ -35,25 +33,10 @@ class SimulatedProbe(Probe):
 
 def simulate_attempt(model: Model, check_id: str, now: float, since: float, is_available: Decide) -> Behaviour:
     """Return the model's response, with a user's edits of both `bernoulli` and `is_available`."""
-    if _TAKES_IS_AVAILABLE:
-        with obey_bernoulli(bernoulli, model.p):
-            return simulate_response(model, check_id, now, since, is_available)
-    if model.kind != "bernoulli":
-        return simulate_response(model, check_id, now, since)
-
-    # The earlier function calls `bernoulli` itself, so its answer is the first draw of `is_available`.
-    attempt = replace(model, seed=take_next_seed(model.seed, check_id, b"attempt"))
-    response = simulate_response(attempt, check_id, now, since)
-    if response.status is None:
-        return response
-    unused_answers = [response.status]
-
-    def draw_answer(availability: float, seed: int, drawn_id: str) -> Status:
-        return unused_answers.pop() if unused_answers else bernoulli(availability, seed, drawn_id)
-
-    with obey_bernoulli(draw_answer, model.p):
-        is_up = is_available(check_id, model.p, model.seed)
-    return response._replace(status=Status.AVAILABLE if is_up else Status.UNAVAILABLE)
+    if _IS_BEFORE_1_8:
+        return simulate_before_1_8(simulate_response, bernoulli, is_available, model, check_id, now, since)
+    with obey_bernoulli(bernoulli, model.p):
+        return simulate_response(model, check_id, now, since, is_available)
 
 
 def simulated_cause(status: Status | None) -> Cause | None:

@@ -19,7 +19,7 @@ from experimento.__main__ import main
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.target import list_faults
-from receptor_de_callcenter.components import connect
+from receptor_de_callcenter.compat import connect
 from tests.acceptance.conftest import ROOT, Suite
 
 PAGES = ("experiments.md", "es/experiments.md")

@@ -22,7 +22,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
 from experimento.workload.reachability import Unreachable, check_reachable
-from receptor_de_callcenter.components import connect
+from receptor_de_callcenter.compat import connect
 from tests.support.raw_server import answering, response
 from tests.support.tls import certificate, ended_here
 

@@ -13,7 +13,7 @@ from tests.support.releases import FIXTURES
 pytestmark = pytest.mark.extended
 
 ROLE = "receptor_de_callcenter"
-OLDER, NEWER = "0b31c024", "43d9af87"
+OLDER, NEWER, LATEST = "0b31c024", "43d9af87", "dda5d793"
 HALF = ("    if check_id is None:\n", "    availability = 0.5\n    if check_id is None:\n")
 NEVER = ("    if check_id is None:\n", "    availability = 0\n    if check_id is None:\n")
 RETRY = ("number = draw_number(check_id, seed)", "number = min(draw_number(check_id, seed) for _attempt in range(3))")
@@ -88,3 +88,9 @@ def test_a_retry_in_is_available_asks_the_edited_bernoulli_again(role, broker_ur
     carry(role, OLDER, "availability.py", HALF)
     merge_edit(role, NEWER, "tasks.py", RETRY)
     assert measure_share(role, broker_url, model) == pytest.approx(1 - 0.5**3, abs=0.05)
+
+
+def test_an_edited_availability_may_import_the_released_names(role, broker_url):
+    imports = f"from {ROLE}.asking import Asker\nfrom {ROLE}.components import connect\n"
+    merge_edit(role, LATEST, "availability.py", ("import math\n", f"import math\n{imports}"))
+    assert measure_share(role, broker_url) == pytest.approx(0.9, abs=0.05)

@@ -22,8 +22,7 @@ from comun.messages import Status
 from comun.store import receptor_choice
 from comun.store.receptor_choice import ActiveReceptor
 from receptor_de_callcenter import asking
-from receptor_de_callcenter.asking import LATE, Asker, Trouble
-from receptor_de_callcenter.components import connect
+from receptor_de_callcenter.compat import LATE, Asker, Trouble, connect
 from receptor_de_callcenter.receptor import Receptor
 from tests.support.hostile_server import attacking
 from tests.support.stub import Handler, serving

@@ -77,6 +77,7 @@ def test_an_unknown_name_is_still_an_error():
         "import observatorio.watch.alerts; from monitor.observability import alerts, watcher; alerts.build_reminder",
         "import observatorio.watch.targets.alerts; from monitor.alerts import is_confirmed_down",
         "from monitor.dashboard import api, json_schema",
+        "from receptor_de_callcenter.draws import Bernoulli, obey_bernoulli, prefer_edited_bernoulli",
         "from receptor_de_callcenter.failures import chain",
         "from receptor_de_callcenter.probes import SimulatedProbe, build_probe, simulated, tcp",
         "from experimento.workload.cli_load import command",

@@ -7,7 +7,9 @@ import pytest
 from comun.config.receptor_model import Model, parse
 from comun.ids import new_id
 from comun.messages import Status
+from receptor_de_callcenter import draws
 from receptor_de_callcenter.availability import Behaviour, bernoulli, is_up, latency_quantile, simulate_response
+from receptor_de_callcenter.compat import obey_bernoulli
 from receptor_de_callcenter.tasks import is_available
 
 IDS = [new_id(1_790_000_000_000_000 + 137 * n, n * 2_654_435_761) for n in range(1_000)]
@@ -94,3 +96,9 @@ def test_outages_are_the_same_for_whoever_asks_and_in_whatever_order() -> None:
 def test_a_latency_has_the_quantiles_of_its_distribution(text: str, quantiles: tuple[float, ...]) -> None:
     latency = model(f"bernoulli?latency={text}").latency
     assert [latency_quantile(latency, chance) for chance in (0.25, 0.5, 0.75)] == pytest.approx(quantiles, rel=1e-3)
+
+
+def test_a_kept_draws_file_can_unpack_what_it_obeys():
+    """`draw_number` of 1.10.0 reads the pair from this variable, and calls `bernoulli` itself."""
+    with obey_bernoulli(bernoulli, 0.5):
+        assert tuple(draws._obeyed.get()) == (bernoulli, 0.5)

@@ -22,7 +22,7 @@ from comun.causes import Cause, Code
 from comun.config.receptor_model import parse
 from comun.http.client import ClientLimit, fetch, is_safe_redirect
 from comun.http.repair import ResponseRepair
-from receptor_de_callcenter.components import connect
+from receptor_de_callcenter.compat import connect
 from tests.integration.observatorio.probes.test_probes import cause_of
 from tests.support.raw_server import answering, response
 from tests.support.tls import ended_here
