@@ -155,10 +155,11 @@ def render_diagnoses() -> str:
 
 def render_requirements() -> str:
     """Return the examples of the metrics that each row is about. Its description may name similar ones instead."""
-    rows = {codes: text[language.current()] for codes, text in load_texts()["requirements"].items()}
+    texts = load_texts()["requirements"]
+    rows = {codes: text[language.current()] for codes, text in texts.items() if text.keys() >= FOLDERS.keys()}
     described = {*" ".join(rows).split(), *re.findall(r"`(\w+)`", " ".join(rows.values()))}
     if missing := sorted(metric.value for metric in Metric if metric not in described):
-        raise ValueError(f"tools/reference.toml: missing {missing} under [requirements]")
+        raise ValueError(f"tools/reference.toml: [requirements] must describe {missing} in both languages")
     examples = (", ".join(f"`{Metric(code).spec.example}`" for code in codes.split()) for codes in rows)
     return render_table("requirements", zip(examples, rows.values(), strict=True))
 

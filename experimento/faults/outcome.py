@@ -166,9 +166,9 @@ def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
     """
     service = found.whole.service
     best_share = (service.good + found.undecided + found.borderline) / max(1, service.total)
-    subjects = {item["subject"] for item in found.summary.get("requirements", ())}
-    has_own_criterion = Metric.FAILED in subjects or any(find_metric(subject).needs_fault for subject in subjects)
-    is_about_service = Metric.SERVICE in subjects or not has_own_criterion
+    metrics = {find_metric(item["subject"]) for item in found.summary.get("requirements", ())}
+    has_own_criterion = any(metric.counts_requests or metric.needs_fault for metric in metrics)
+    is_about_service = Metric.SERVICE in metrics or not has_own_criterion
     conditions = {
         "accounting": found.broken,
         "held": bool(found.held),

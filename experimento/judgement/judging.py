@@ -52,12 +52,11 @@ from experimento.judgement.wording import (
     explain_renewals,
     explain_wide_miss,
 )
-from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, exact, is_clustered, longest_failure_run
-from experimento.stats.metrics import Metric, MetricKind, Source
+from experimento.stats.metrics import Metric, MetricKind, Source, find_metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
@@ -111,16 +110,17 @@ def judge_requirements(
     resolution = describe_resolution(measures)
     borderline = int(flag_borderline(run, measures).sum())
     for item in items:
+        metric = find_metric(item["subject"])
         item["groups_time"] = item["groups"] and item.get("groups_time")
         if item["verdict"] != Verdict.NOT_MET:
             item.pop("plain", None)
             item.pop("wide", None)
         item.pop("counts", None)
-        if renewals and item["subject"] in (GET, END_TO_END):
+        if renewals and metric in (Metric.GET, Metric.END_TO_END):
             item["reason"] += f"; {renewals}"
-        if borderline and item["subject"] == Metric.SERVICE:
+        if borderline and metric is Metric.SERVICE:
             item["reason"] += "; " + _("otras que quizá terminaron a tiempo: {n}", n=count(borderline))
-        if resolution and item["subject"] in (Metric.SERVICE, Metric.FAILED, END_TO_END):
+        if resolution and (metric.counts_requests or metric in (Metric.SERVICE, Metric.END_TO_END)):
             item["reason"] += f"; {resolution}"
         if "advice" in item:
             item["reason"] += f"; {item['advice']}"
@@ -192,7 +192,7 @@ def _downgrade_if_incomplete(item: Item, run: Run) -> Item:
         item = _downgrade_if_aborted(item)
     if run.missing_records:
         return downgrade_unproven(item, _("faltan registros de peticiones"))
-    if run.expects_reconciliation and not run.reconciled and item["subject"] != GET:
+    if run.expects_reconciliation and not run.reconciled and item["subject"] != Metric.GET:
         return downgrade_unproven(item, explain_unreconciled(run))
     return item
 

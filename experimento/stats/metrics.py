@@ -189,6 +189,11 @@ class Metric(StrEnum):
         return self.spec.kind is MetricKind.TIME and not self.spec.example.startswith(f"{self}<")
 
     @property
+    def counts_requests(self) -> bool:
+        """Whether it is a count that needs only the responses, as `failed` is."""
+        return self.spec.kind is MetricKind.COUNT and self.spec.source is Source.RESPONSES
+
+    @property
     def of_monitor(self) -> bool:
         return self.spec.source is Source.MONITOR
 
