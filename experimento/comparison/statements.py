@@ -234,6 +234,9 @@ def _describe_detection(side: Side) -> str:
     times = [repetition["detection"] for repetition in repetitions if repetition["detection"] is not None]
     seen = sum(repetition["outcome"] == "seen" for repetition in repetitions)
     text = _("detectó {n} de {total} fallos", n=count(seen), total=count(len(repetitions)))
+    unobserved = sum(detection["failures"]["unobserved"] for detection in detections if "own" in detection)
+    if unobserved:
+        text = _("{what} (sin observar: {n})", what=text, n=count(unobserved))
     if times:
         typical, slowest = map(format_duration, (median_low(times), max(times)))
         text = _(

@@ -179,6 +179,8 @@ class Recorder:
                 "source": "log" if self._logs.table.log else "command",
                 "name": self._logs.fault_observer.source.name,
                 "watched": end - start,
+                "lines": sum(fault.lines for fault in pairing.faults),
+                "lasts": rules.lasts,
                 "alarms": len(pairing.alarms),
                 "unsure_alarms": len(unpaired) - len(false_alarms),
                 "is_by_id": pairing.is_by_id,
@@ -240,6 +242,8 @@ class Recorder:
             return {"code": "buffered", "detail": ""}
         if fault.standing is Standing.LATE and self._rules.timeout is None:  # the user did not choose that limit
             return {"code": "default_timeout", "detail": ""}
+        if fault.may_share_alarm:
+            return {"code": "overlapping", "detail": ""}
         return None
 
 

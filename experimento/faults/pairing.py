@@ -4,7 +4,7 @@ Only the arrival of a line is known. Whatever the run's two ends or a buffer may
 alarm.
 """
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -50,8 +50,10 @@ class LogEvent:
 
     line: Arrival  # the first
     last_at: int
+    lines: int = 1
     standing: Standing = Standing.ALONE
     answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
+    may_share_alarm: bool = False  # the alarm of another fault may have answered this one too
 
     @property
     def at(self) -> int:
@@ -126,6 +128,9 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         healthy = end - start
     else:
         chance = _estimate_chance_by_arrival(faults, alarms, timeout, rules)
+        are_told_apart = chance < 1 and bool(_select(faults, Standing.PAIRED))
+        if not (are_told_apart or rules.lasts):
+            _mark_shared_alarms(faults, alarms, rules.timeout or patience)
         alarms = _select_counted(alarms, rules.end)
         waits = [(fault.at, fault.answer.at if fault.answer else fault.last_at + timeout) for fault in faults]
         healthy = end - start - _measure_union(waits, start, end)
@@ -140,6 +145,7 @@ def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[L
         event = latest.get(line.id)
         if event and (line.at - event.last_at < lasts or line.at - event.at < burst):
             event.last_at = line.at
+            event.lines += 1
         else:
             latest[line.id] = LogEvent(line, line.at)
             events.append(latest[line.id])
@@ -221,6 +227,18 @@ def _ignore_repeated_alarms(faults: Sequence[LogEvent], alarms: Sequence[LogEven
                 alarm.standing = Standing.IGNORED
 
 
+def _mark_shared_alarms(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], window: int) -> None:
+    """Mark the faults that any alarm follows within the window, whichever fault it was given to.
+
+    Two silences in a row get one alarm. Among faults that overlap, each later alarm then goes to the previous fault,
+    and the fault that is left alone was in fact reported.
+    """
+    alarm_times = [alarm.at for alarm in alarms]
+    for fault in faults:
+        following = bisect_left(alarm_times, fault.line.after)
+        fault.may_share_alarm = following < len(alarms) and alarms[following].line.after <= fault.last_at + window
+
+
 def _trim_ends(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> int:
     """Ignore what may have its partner outside the run. Return the moment from which an alarm can be false."""
     lags = np.array([0, *(fault.answer.at - fault.last_at for fault in faults if fault.answer)], float)
@@ -276,6 +294,9 @@ def _estimate_chance_by_arrival(
     lags = [fault.answer.at - fault.last_at for fault in _select(faults, Standing.PAIRED) if fault.answer]
     if not lags:
         return 0.0
+    # If most alarms are slower than the default timeout, the quick ones may be slow answers to earlier faults.
+    if rules.timeout is None and len(_select(faults, Standing.LATE)) > len(lags):
+        return 1.0
     # How often would faults at random moments be followed by an alarm as closely as these were?
     duration = max(1, rules.end - rules.start)
     reach = max(0, *lags) + round(fmean(fault.last_at - fault.at for fault in faults))

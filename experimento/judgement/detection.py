@@ -42,6 +42,10 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
     "other_ids": N_("ninguna alarma lleva el id de un fallo; el último de cada registro: {detail}"),
     "buffered": BUFFERED,
     "default_timeout": N_("hubo alarmas después del plazo por omisión: fije «timeout» en [monitor]"),
+    "overlapping": N_(
+        "los fallos se solapan, y una alarma pudo responder a varios: si varias líneas seguidas son un solo fallo, "
+        "fije «lasts»"
+    ),
     "interrupted": N_("el experimento se interrumpió"),
 }
 
@@ -148,8 +152,14 @@ def describe_detection(observations: Observations, requirements: Sequence[Requir
 
 
 def is_untimed(observed: Observations | Detection) -> bool:
-    """Return whether a log was buffered. That shortens the times if it has the faults, and else lengthens them."""
-    return "own" in observed and observed["own"]["is_buffered"]
+    """Return whether the times from a system's own faults to their alarms mean nothing.
+
+    A buffer shortens them if its log has the faults, and else lengthens them. A pair that chance could explain may
+    have another fault's alarm.
+    """
+    if not (own := observed.get("own")):
+        return False
+    return own["is_buffered"] or (own["chance"] >= 1 and not own["is_by_id"])
 
 
 def count_late_alarms(failures: Iterable[Sighting]) -> int:

@@ -53,7 +53,12 @@ def judge_detection(requirement: Requirement, observations: Observations | None,
         item = _judge_miss_count(requirement, observations)
     else:
         item = _judge_share(requirement, observations, tested, is_complete=not stopped)
-    if stopped and item["verdict"] != Verdict.NOT_MET:
+    if item["verdict"] == Verdict.NOT_MET:
+        return {**item, "reason": "; ".join([item["reason"], *_advise_on_lines(requirement, observations)])}
+    if requirement.kind is MetricKind.TIME and detection.is_untimed(observations):
+        causes = [_explain_luck(observations), *detection.list_obstacles(sightings)]
+        item = make_result(requirement, Verdict.INCONCLUSIVE, "; ".join(causes))
+    if stopped:
         return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {stopped}"}
     return item
 
@@ -67,9 +72,19 @@ def _explain_unjudgeable(requirement: Requirement, observations: Observations) -
     if not observations["repetitions"]:
         return detection.explain_early_end(observations)
     needs_times = requirement.kind is MetricKind.TIME or not observations["own"]["is_by_id"]
-    if needs_times and detection.is_untimed(observations):
+    if needs_times and observations["own"]["is_buffered"]:
         return _(detection.BUFFERED)
     return ""
+
+
+def _advise_on_lines(requirement: Requirement, observations: Observations) -> list[str]:
+    """Name the rule behind misses that the file may not intend: three lines and one alarm give two misses."""
+    own = observations.get("own")
+    if not own or own["is_by_id"] or own["lasts"] or requirement.metric is Metric.FALSE_ALARMS:
+        return []
+    if not detection.count_sightings(detection.select_sightings(observations, requirement.subject), "missed"):
+        return []
+    return [_("cada línea contó como un fallo, porque el archivo no fija «lasts»")]
 
 
 def _estimate_stray_chance(requirement: Requirement, observations: Observations) -> float:

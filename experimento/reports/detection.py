@@ -136,12 +136,12 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
     if own := detection.get("own"):
-        numbers = {"faults": count(len(detection["repetitions"])), "alarms": count(own["alarms"])}
-        yield _("Leído"), _("fallos: {faults} · alarmas: {alarms}", **numbers)
+        yield _("Leído"), _describe_lines_read(own, len(detection["repetitions"]))
     elif early_ends := _describe_early_ends(detection):
         yield _("Duración real del fallo"), early_ends
-    if is_untimed(detection):
-        yield _("Tiempo de detección"), _("no se midió, porque {why}", why=_(BUFFERED))
+    if own and is_untimed(detection):
+        why = _(BUFFERED) if own["is_buffered"] else _("no se sabe a qué fallo responde cada alarma")
+        yield _("Tiempo de detección"), _("no se midió, porque {why}", why=why)
     if failures["percentiles"]:
         yield _("Tiempo de detección"), format_times(failures)
     if detection["recoveries"]["percentiles"]:
@@ -162,6 +162,15 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
         numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
         text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
         yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
+
+
+def _describe_lines_read(own: OwnFaults, faults: int) -> str:
+    """Count the faults and alarms, and the lines that `lasts` joined. Too long a value hides misses."""
+    text = _("fallos: {faults} · alarmas: {alarms}", faults=count(faults), alarms=count(own["alarms"]))
+    if not own["lasts"] or own["lines"] == faults:
+        return text
+    sentence = N_("{read}; esos fallos son {n} líneas, porque «lasts» une las que distan menos de {time}")
+    return _(sentence, read=text, n=count(own["lines"]), time=format_duration(own["lasts"]))
 
 
 def _describe_early_ends(detection: Detection) -> str:

@@ -38,6 +38,7 @@ ObstacleCode = Literal[
     "other_ids",  # no alarm had the id of any fault; the detail has one of each
     "buffered",  # the lines arrived in blocks, so the alarm may be unread, or cannot be told from others
     "default_timeout",  # an alarm came after a timeout that the file did not set
+    "overlapping",  # faults cannot be told apart, and another one's alarm may have answered this one too
     "interrupted",
 ]
 
@@ -86,6 +87,8 @@ class OwnFaults(TypedDict):
     source: Text  # the key of `[[fault]]` that was read: "log" or "command"
     name: Text  # its path or program, without secrets
     watched: Integer  # the time in which faults counted
+    lines: Integer  # of those faults; one fault may have several
+    lasts: Integer  # lines closer than this were one fault; 0 if the file does not set it
     alarms: Integer
     unsure_alarms: Integer  # they have no fault, and yet may not be false
     is_by_id: bool  # otherwise faults and alarms were paired by arrival

@@ -41,6 +41,7 @@ class SelfFailing:
     encoding: str = "utf-8"
     ending: str = "\n"
     has_colours: bool = False
+    sets_lasts: bool = True
     keys: str = ""  # more keys of [monitor]
     seed: int = 0
     # The system's own record of the experiment.
@@ -61,7 +62,7 @@ class SelfFailing:
             name = "own"
             log = "faults.log"
             line = '^falló {number}'
-            {f"lasts = {lasts}" if lasts else ""}
+            {f"lasts = {lasts}" if lasts and self.sets_lasts else ""}
             [monitor]
             log = "{"faults" if self.is_one_log else "alarms"}.log"
             down = '^alarma a {number}'

@@ -2,6 +2,7 @@
 
 import pytest
 
+from experimento.reports.detection import list_measured_rows
 from tests.support.seeds import read_seeds
 from tests.support.self_failing import SelfFailing, draw_system
 
@@ -90,3 +91,51 @@ def test_a_verdict_gives_its_reason(system, requirement, verdict, words, tmp_pat
 
     assert result["verdict"] == verdict
     assert words in result["reason"]
+
+
+def make_busy_heartbeat(**changes):
+    """Its silences are closer than a generous timeout, and two in a row get one alarm."""
+    return make_heartbeat(**{"fails": 0.35, "lag": 0.9, "seconds": 100, "sets_lasts": False} | changes)
+
+
+@pytest.mark.parametrize("keys", ["", "timeout = '8s'"])
+@pytest.mark.parametrize("seed", range(4))
+def test_faults_that_overlap_refute_no_sound_monitor_and_get_no_time(seed, keys, tmp_path):
+    system = make_busy_heartbeat(seed=seed, keys=keys, lag=1.9)
+
+    summary = system.judge(tmp_path, "misses==0")
+
+    assert system.missed == 0
+    assert summary["verdict"] == "inconclusive"
+    assert "«lasts»" in summary["requirements"][0]["reason"]
+    assert summary["detection"]["failures"]["percentiles"] == {}
+    assert "a qué fallo responde" in dict(list_measured_rows(summary))["Tiempo de detección"]
+
+
+def test_pairs_that_chance_could_explain_give_a_requirement_no_time(tmp_path):
+    (result,) = make_busy_heartbeat().judge(tmp_path, "detection_p90<8s")["requirements"]
+
+    assert (result["verdict"], result["observed"]) == ("inconclusive", None)
+
+
+@pytest.mark.parametrize("requirement", ["misses<10%", "detection_p90<8s"])
+def test_faults_that_overlap_still_refute_a_monitor_that_died(requirement, tmp_path):
+    summary = make_busy_heartbeat(dies_at=50, keys="timeout = '8s'").judge(tmp_path, requirement)
+
+    assert summary["verdict"] == "not_met"
+
+
+def test_a_miss_without_lasts_says_that_each_line_was_one_fault(tmp_path):
+    (result,) = make_heartbeat(misses=0.3, lag=0.05, sets_lasts=False).judge(tmp_path, "misses==0")["requirements"]
+
+    assert result["verdict"] == "not_met"
+    assert "cada línea contó como un fallo" in result["reason"]
+
+
+def test_a_report_counts_the_lines_that_lasts_joined(tmp_path):
+    system = make_voter(lines=9)
+
+    rows = dict(list_measured_rows(system.judge(tmp_path, "misses==0")))
+
+    assert f"fallos: {len(system.lags)} " in rows["Leído"]
+    assert f"son {9 * len(system.lags)} líneas" in rows["Leído"]
