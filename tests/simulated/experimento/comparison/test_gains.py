@@ -1,6 +1,7 @@
 """What the page credits to a change, on synthetic runs of an own system whose outages are known."""
 
 import json
+import re
 from dataclasses import replace
 
 import pytest
@@ -12,6 +13,7 @@ from experimento.runs.events import Event, EventKind
 from experimento.stats.requirements import parse_requirement
 from tests.simulated.experimento.comparison.test_before_after_page import compare, read_page
 from tests.simulated.experimento.faults.test_masking import at, load, sighting
+from tests.simulated.experimento.faults.test_own_faults import make_busy_heartbeat
 from tests.support.made_run import write_run
 
 CREDITED = "se atribuye al cambio"
@@ -105,6 +107,24 @@ def test_a_faster_monitor_is_credited_with_its_times_and_not_with_the_requests(s
     assert CREDITED in page
     assert "peticiones servidas fueron" not in page
     assert "Disponibilidad del servicio" not in page.partition("Todas las cifras")[0]
+
+
+def test_faults_that_overlap_are_counted_as_unobserved_and_credit_no_gain(show, tmp_path):
+    def observe_heartbeat(name, **changes):
+        (tmp_path / name).mkdir()
+        system = make_busy_heartbeat(**changes)
+        return system, replace(monitored(1), observations=system.observe(tmp_path / name))
+
+    system, overlapping = observe_heartbeat("overlapping", keys="timeout = '8s'")
+    _system, told_apart = observe_heartbeat("told-apart", fails=0.1, lag=0.05, sets_lasts=True)
+
+    page, _is_green = show(overlapping, told_apart, "misses==0", files=EDITED)
+
+    counts = re.search(r"Antes, el monitor detectó (\d+) de (\d+) fallos \(sin observar: (\d+)\)", page)
+    seen, total, unobserved = map(int, counts.groups())
+    assert system.missed == 0
+    assert seen + unobserved == total
+    assert CREDITED not in page
 
 
 @pytest.mark.parametrize(("old", "new", "is_credited"), [(3, 1, True), (1, 3, False)])
