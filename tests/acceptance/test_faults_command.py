@@ -15,7 +15,7 @@ import pytest
 import requests
 from click.testing import CliRunner
 
-from comun import store
+from comun import files, store
 from experimento.cli.faults import command
 from experimento.supervision import rollback
 from tests.acceptance.conftest import OURS, ROOT, Suite
@@ -80,6 +80,13 @@ def stopped(suite: Suite, name: str) -> bool:
     return psutil.Process(suite.pid(name)).status() == psutil.STATUS_STOPPED
 
 
+def is_fault_lock_free(suite: Suite) -> bool:
+    descriptor = files.take_lock(suite.var_dir / rollback.FOLDER / "lock", shared=True)
+    if descriptor is not None:
+        os.close(descriptor)
+    return descriptor is not None
+
+
 @pytest.fixture
 def paused(suite: Suite, tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
     """A command that has a worker of a running suite stopped, in the middle of the fault."""
@@ -136,6 +143,7 @@ def test_what_a_killed_experiment_and_its_guard_left_is_undone_by_the_next(
     guard.kill()
     paused.kill()
     paused.wait()
+    wait_until(lambda: is_fault_lock_free(suite), 10)  # the engine shares the lock, and dies just after the command
     assert stopped(suite, "platform")
     said = suite.run("faults", "run", "nothing", "--here", "--out", str(tmp_path / "after"), *SHORT)
     assert "Se ha deshecho el fallo «platform-pause»." in said.stdout
