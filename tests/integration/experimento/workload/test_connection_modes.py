@@ -206,8 +206,13 @@ def test_a_tls_server_with_one_thread_is_not_refuted_by_its_few_new_connections(
         code = experiment.run(
             load.command, f"--rate 200/s --duration 10s --timeout 2s --require service>=85% {options}"
         )
-    has_served_enough = count_served(log) >= 0.85 * 2_000  # a busy machine may make it fail in truth
-    assert code in allowed or not has_served_enough
+    served_share = count_served(log) / 2_000  # a busy machine makes the server fail in truth
+    if served_share >= 0.99:
+        assert code in allowed
+    elif served_share >= 0.85:
+        assert code in {Exit.MET, Exit.INCONCLUSIVE}
+    else:
+        assert code in {Exit.NOT_MET, Exit.INCONCLUSIVE}
 
 
 @contextmanager
