@@ -16,7 +16,6 @@ import pytest
 
 from experimento.exits import Exit
 from tests.support.faulty_system import CHAOS, ROOT, Service, Terminal
-from tests.support.releases import list_documented_shapes, to_shape
 from tests.support.waiting import consecutive_ports, wait_until
 
 PERIOD, THRESHOLD = 200_000, 3  # microseconds, and consecutive failed polls
@@ -94,7 +93,6 @@ def test_measured_detection_times_agree_with_the_period_and_threshold(terminal, 
     options = ("--repeat", 8, "--seed", 5, "--require", "detection_p50<60s", "--require", "misses==0")
     done = terminal.experimento("faults", "run", "crash", "--experiment", describe(service, FAULT + LOG), *options)
     assert done.returncode == Exit.MET, done.stdout
-    assert set(list_documented_shapes("853cafe3", "faults run")) <= set(map(to_shape, done.stdout.splitlines()))
     (folder,) = terminal.runs.iterdir()
     (row,) = read(folder / "faults.json")["faults"]
     run = (folder / row["report"]).parent

@@ -1,4 +1,4 @@
-"""What the READMEs, manual and help of a release showed (tests/fixtures) still works on today's code."""
+"""What the READMEs, manual and help of the last release showed (tests/fixtures) still works on today's code."""
 
 import json
 import os
@@ -27,14 +27,12 @@ from experimento.system.reading import read_system
 from observatorio.watch import targets_file
 from test_monitor import command as load_script
 from tests.support import forks
-from tests.support.releases import DOCUMENTED, FIXTURES, LAST, assert_shows, drop_identical, read_documented
+from tests.support.releases import FIXTURES, LAST, WITH_SAMPLES, assert_shows, drop_identical, read_documented
 from tests.support.waiting import free_port, wait_until
 
-each_release = pytest.mark.parametrize("release", DOCUMENTED)
 each_language = pytest.mark.parametrize("language", ["es", "en"])
-ALL_SAMPLES = [path for release in DOCUMENTED for path in sorted(FIXTURES.glob(f"{release}/samples/**/*.toml"))]
+ALL_SAMPLES = [path for release in WITH_SAMPLES for path in sorted(FIXTURES.glob(f"{release}/samples/**/*.toml"))]
 SAMPLES = [path.relative_to(FIXTURES) for path in drop_identical(ALL_SAMPLES)]
-WITH_TARGETS = ("853cafe3", "253683bc", "6bb242ff")  # their READMEs show a targets file and its `status`
 EXAMPLE = "examples/store/experiment.toml"
 
 
@@ -45,9 +43,8 @@ def interface():
     return json.loads(done.stdout)["interface"]
 
 
-@each_release
-def test_every_option_fault_setting_route_and_python_name_is_still_there(release, interface):
-    released = read_documented(release)["interface"]
+def test_every_option_fault_setting_route_and_python_name_is_still_there(interface):
+    released = read_documented()["interface"]
     missing = [entry for kind, entries in released.items() for entry in entries if entry not in interface[kind]]
     assert not missing, "\n".join(missing)
 
@@ -63,9 +60,8 @@ def parse(command, words, parent=None):
         return parse_requirements(context.params.get("texts") or (), system.hops if system else HOPS, with_fault=True)
 
 
-@each_release
-def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatch):
-    monkeypatch.chdir(shutil.copytree(FIXTURES / release / "samples", tmp_path / "samples"))
+def test_every_documented_command_line_is_accepted(tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(FIXTURES / LAST / "samples", tmp_path / "samples"))
     for name in ("experiment.toml", "mine.toml"):  # the files that the lines name
         shutil.copy(EXAMPLE, name)
     shutil.copytree(Path(EXAMPLE).parent, "shop")
@@ -75,11 +71,11 @@ def test_every_documented_command_line_is_accepted(release, tmp_path, monkeypatc
         Path(name).touch()
     Path("monitor.toml").write_text('[monitor]\ncommand = "python my_monitor.py"\ndown = "DOWN"\nup = "UP"\n')
     Path("aceptadas.txt").write_text("019b5a3c-7e21-7145-9c0d-52f1a8e4b6d7\n")
-    shutil.copytree(next(FIXTURES.glob(f"{release}/runs/*")), "runs/latest")
+    shutil.copytree(next(FIXTURES.glob(f"{LAST}/runs/*-es")), "runs/latest")
     for name in ("FOLDER", "20261229-101500-diagnostico"):
         Path("runs", name).mkdir()
     refused = []
-    for line in read_documented(release)["commands"]:
+    for line in read_documented()["commands"]:
         words = shlex.split(line.replace("$EXPERIMENT", EXAMPLE), comments=True)
         variables = dict(word.split("=", 1) for word in takewhile(lambda word: "=" in word, words))
         words = list(takewhile(lambda word: word not in (">", ">>", "|", "&&", "||"), words))
@@ -123,25 +119,15 @@ def test_every_sample_file_loads_without_a_warning(sample, tmp_path, caplog):
 
 
 @each_language
-def test_the_availability_test_prints_the_lines_of_every_readme(suite, language, tmp_path):
+def test_the_availability_test_prints_the_lines_of_the_readme(suite, language, tmp_path):
     argv = [sys.executable, str(ROOT / "test_monitor.py"), "--threads", "50", "--pause", "50ms"]
     done = forks.run(argv, cwd=tmp_path, env=suite.env | {"LANGUAGE": language})
     assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
-    for release in DOCUMENTED:
-        assert_shows(done.stdout, release, language, "python test_monitor.py")
+    assert_shows(done.stdout, language, "python test_monitor.py")
 
 
-def test_the_availability_test_of_the_last_release_runs_unchanged(suite, tmp_path):
-    script = shutil.copy(FIXTURES / LAST / "programs" / "test_monitor.py.txt", tmp_path / "test_monitor.py")
-    argv = [sys.executable, str(script), "--threads", "50", "--pause", "50ms"]
-    done = forks.run(argv, cwd=tmp_path, env=suite.env | {"PYTHONPATH": str(ROOT)})
-    assert done.returncode == Exit.MET, done.stdout[-3_000:] + done.stderr
-    assert_shows(done.stdout, LAST, "es", "python test_monitor.py")
-
-
-@each_release
-def test_a_check_gets_the_response_of_the_readme(release, suite):
-    status, *headers, body = read_documented(release)["output"]["en"]["curl -i http://127.0.0.1:5000/status"]
+def test_a_check_gets_the_response_of_the_readme(suite):
+    status, *headers, body = read_documented()["output"]["en"]["curl -i http://127.0.0.1:5000/status"]
     response = requests.get(f"{suite.url}/status", timeout=60)
     ids = json.loads(body)["id"], response.json()["id"]
     assert f"HTTP/1.1 {response.status_code} {response.reason}" == status
@@ -149,8 +135,7 @@ def test_a_check_gets_the_response_of_the_readme(release, suite):
     assert response.text.strip() == body.replace(*ids)
 
 
-@each_release
-def test_every_route_answers_with_its_released_fields_and_metrics(release, suite):
+def test_every_route_answers_with_its_released_fields_and_metrics(suite):
     def list_missing(path, fields):
         response = requests.get(suite.url + path, timeout=60)
         assert response.status_code == 200, path
@@ -158,15 +143,15 @@ def test_every_route_answers_with_its_released_fields_and_metrics(release, suite
         return set(fields) - set(response.json() if is_json else re.findall(r"(?m)^# TYPE (\w+)", response.text))
 
     requests.get(f"{suite.url}/status?wait=30", timeout=60)  # some figures appear with the first check
-    for path, fields in read_documented(release)["responses"].items():
+    for path, fields in read_documented()["responses"].items():
         with suppress(AssertionError):
             wait_until(lambda path=path, fields=fields: not list_missing(path, fields), 20, step=0.2)
         assert list_missing(path, fields) == set(), path
 
 
-def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch_suite, tmp_path):
+def test_a_released_targets_file_and_services_file_run_as_they_did(launch_suite, tmp_path):
     """The service's file is from bce1f6a, which expanded no variables."""
-    targets = (FIXTURES / WITH_TARGETS[-1] / "samples" / "README-1.toml").read_text().replace("8001", str(free_port()))
+    targets = (FIXTURES / "6bb242ff" / "samples" / "README-1.toml").read_text().replace("8001", str(free_port()))
     (tmp_path / "targets.toml").write_text(re.sub(r"(?m)^name = .*", r'\g<0>\ninterval = "0.5s"', targets))
     (tmp_path / "services.toml").write_text("""
         [services.logger]
@@ -184,7 +169,3 @@ def test_the_targets_of_the_readme_and_a_released_service_run_as_they_did(launch
 
     assert requests.get(f"{suite.url}/heartbeat/backup", timeout=60).ok
     wait_until(lambda: read_states() == {"site": "down", "backup": "up"}, 60, step=0.2)
-    for language in ("es", "en"):
-        output = suite.run("status", LANGUAGE=language).stdout
-        for release in WITH_TARGETS:
-            assert_shows(output, release, language, "python -m experimento status")

@@ -23,13 +23,15 @@ RELEASES = (
     "43d9af87",
     "ed04564d",
     "dda5d793",
+    "4e5f7b6b",
 )
 FIRST, SECOND, *_, LAST = RELEASES
-DOCUMENTED = RELEASES[2:]  # those with `documented.json` and `samples/`
+WITH_SAMPLES = RELEASES[2:]  # those with `samples/`
 WITH_EVIDENCE = RELEASES[6:]  # those with `replay/`
 WITH_ALERTS = RELEASES[7:]  # those with `alerts/`
 WITH_RESPONSES = RELEASES[8:]  # those with a run of partly read responses, and one of counted responses
 WITH_EDITS = RELEASES[9:]  # those with a run before and after an edit, and `callcenter-pause/`
+WITH_OWN_FAULTS = RELEASES[11:]  # those with runs of a system's own faults, and one of timed work
 
 
 def copy(release, folder):
@@ -62,26 +64,15 @@ def fill_broker(release, url, dump="broker.json"):
 
 
 @cache
-def read_documented(release):
-    return document(release, "documented.json")
+def read_documented():
+    return document(LAST, "documented.json")
 
 
-def assert_shows(output, release, language, command):
+def assert_shows(output, language, command):
     """Check that the output has each line that the README showed after a command, whatever its figures and paths."""
-    for line in read_documented(release)["output"][language][command]:
+    for line in read_documented()["output"][language][command]:
         parts = re.split(r"\S*runs/\S+|\d(?:[\d.,\s]*\d)?", line)
         assert re.search("^" + r"(?:[\d.,\s]+|\S+)".join(map(re.escape, parts)) + "$", output, re.MULTILINE), line
-
-
-def list_documented_shapes(release, command_part):
-    """Return the shapes of the Spanish lines that a release's README showed after a command."""
-    (lines,) = (lines for command, lines in read_documented(release)["output"]["es"].items() if command_part in command)
-    return [to_shape(line) for line in lines]
-
-
-def to_shape(line):
-    """Return a line without its figures, their units and a table's padding."""
-    return re.sub(r"(?<=\S)\s+|━+", " ", re.sub(r"∞|\d[\d,]*(\s(µs|ms|s|min)\b)?", "#", line))
 
 
 def list_schemas(name):

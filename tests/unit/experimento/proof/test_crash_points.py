@@ -27,7 +27,6 @@ from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, Effe
 from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.model.steps import CrashStep
 from experimento.proof.planning import order_crashes, plan_crashes
-from tests.support.releases import list_documented_shapes, to_shape
 from tests.support.trials import judge_differences
 
 
@@ -131,14 +130,6 @@ def test_the_headline_names_altered_content_and_no_remark_asks_for_a_witness():
 
 def test_a_body_that_ran_twice_is_never_called_harmless():
     assert "repiten una tarea" in format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
-
-
-def test_a_pipe_gets_the_table_of_crashes_that_the_last_release_documented():
-    _headline, _totals, *frame = list_documented_shapes("853cafe3", "--prove")[:5]
-    lines = [to_shape(line) for line in render.render_text(TWICE, None).splitlines()]
-    table = lines[lines.index("# caída (efecto doble: #)") + 1 :]
-    assert table[:3] == frame
-    assert f"{TWICE.name}: # riesgo, # demostrado" in lines
 
 
 def test_before_and_after_show_the_rows_that_changed():

@@ -23,7 +23,7 @@ from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.workload.client import classify_error
 from observatorio.panel.runs import Runs
 from tests.support import releases
-from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_EDITS, WITH_RESPONSES
+from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_EDITS, WITH_OWN_FAULTS, WITH_RESPONSES
 
 RUNS = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/runs/*"))
 EDITED_FILE = "receptor_de_callcenter/tasks.py"
@@ -76,6 +76,16 @@ def test_released_responses_keep_their_counts_before_during_and_after_the_fault(
     counts = json.loads(json.dumps(judge_folder(folder, ())["count_by"]))
     for row, released_row in zip(counts["rows"], released["count_by"]["rows"], strict=True):
         assert row.items() >= released_row.items()
+
+
+@pytest.mark.parametrize("release", WITH_OWN_FAULTS)
+@pytest.mark.parametrize("pairing", ["id", "time"])
+def test_released_own_faults_keep_their_misses_and_detection_times(tmp_path, release, pairing):
+    (folder,) = releases.copy(release, tmp_path).glob(f"runs/*-by-{pairing}")
+    released = json.loads((folder / "summary.json").read_text(encoding="utf-8"))["detection"]
+    detection = json.loads(json.dumps(judge_folder(folder, ())["detection"]))
+    assert released["failures"]["seen"] == 12
+    assert (detection["failures"], detection["misses"]) == (released["failures"], released["misses"])
 
 
 def invoke(command, *words):
