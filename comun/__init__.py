@@ -1,5 +1,1 @@
 """Code shared by all roles: settings, messages, the store and messaging. It imports no role."""
-
-from comun import aliases
-
-aliases.install()

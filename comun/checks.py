@@ -23,34 +23,33 @@ class Reading(NamedTuple):
     obstacle: int | None = None  # an `Obstacle`, if the target was checked only in part
 
     def encode(self) -> list[int]:
-        if self.obstacle == Obstacle.PARTLY_READ:  # earlier releases accept an obstacle only after a length and a wait
-            return [self.latency, 0, self.latency, self.obstacle]
         return [value for value in self if value is not None]
 
     @classmethod
     def decode(cls, values: Sequence[object]) -> "Reading":
         """Raises ValueError unless `values` is the output of `encode`."""
         counts = [value for value in values if type(value) is int and 0 <= value < 2**53]
-        if len(counts) != len(values) or len(counts) not in (1, 3, 4):
+        if len(counts) != len(values) or not 1 <= len(counts) <= len(cls._fields):
             raise ValueError("not a reading")
-        reading = cls(*counts)
-        if reading.obstacle == Obstacle.PARTLY_READ:
-            return reading._replace(length=None, wait=None)
-        return reading
+        # A partly read response has no length and no wait. A stored one may have placeholders for them.
+        if len(counts) in (2, 4) and counts[-1] == Obstacle.PARTLY_READ:
+            return cls(counts[0], obstacle=counts[-1])
+        if len(counts) == 2:
+            raise ValueError("not a reading")
+        return cls(*counts)
 
 
 class Check(NamedTuple):
     """A check in transit: its id, the receptor's answer (None until there is one) and its trail of timestamps.
 
     `trail[n]` is the time of hop n + 1 in microseconds since the epoch, UTC. `trail[0]` is encoded in the id.
-
-    The cause of an "unavailable" and the probe's reading are not fields, because programs unpack the three fields.
-    They take no part in comparisons, and `_replace` drops them.
     """
 
     id: str
     status: Status | None
     trail: tuple[int, ...]
+    recorded_cause: Cause = UNRECORDED  # read it through `cause`, because a task may replace the status
+    reading: Reading | None = None  # what the probe of a named target measured
 
     @property
     def events(self) -> list[tuple[Hop, int]]:
@@ -61,34 +60,19 @@ class Check(NamedTuple):
     @property
     def cause(self) -> Cause | None:
         """The cause of an "unavailable" (UNRECORDED if the answer gave none); None for any other status."""
-        return getattr(self, "_cause", UNRECORDED) if self.status is Status.UNAVAILABLE else None
-
-    @property
-    def reading(self) -> Reading | None:
-        """What the probe measured, if this is the answer of a named target that has one."""
-        return getattr(self, "_reading", None)
-
-
-class _DetailedCheck(Check):
-    """An answered check that carries a cause, a reading or both."""
-
-    _cause: Cause = UNRECORDED
-    _reading: Reading | None = None
+        return self.recorded_cause if self.status is Status.UNAVAILABLE else None
 
 
 def make_failed(check_id: str, trail: tuple[int, ...], cause: Cause) -> Check:
     """Create a check that is unavailable because of `cause`."""
-    check = tuple.__new__(_DetailedCheck, (check_id, Status.UNAVAILABLE, trail))
-    check._cause = cause
-    return check
+    return _make_check((check_id, _UNAVAILABLE, trail, cause, None))
 
 
-def add_reading(check: Check, reading: Reading) -> Check:
-    """Return an answered check with its probe's reading."""
-    detailed = tuple.__new__(_DetailedCheck, check)
-    detailed._cause = check.cause or UNRECORDED
-    detailed._reading = reading
-    return detailed
+def with_answer(check: Check, cause: Cause | None) -> Check:
+    """Return the check as available, or as unavailable because of `cause`."""
+    if cause is None:
+        return _make_check((check.id, _AVAILABLE, check.trail, UNRECORDED, None))
+    return make_failed(check.id, check.trail, cause)
 
 
 _make_check: Callable[[tuple[object, ...]], Check] = partial(tuple.__new__, Check)  # `Check(…)` in half the time
@@ -105,22 +89,10 @@ def make_requested(ids: Iterable[str]) -> list[Check]:
 def stamp(checks: Sequence[Check], take: Callable[[int], Iterable[int]]) -> list[Check]:
     """Return the checks with a timestamp appended to each trail. `take(n)` returns n timestamps (`Clock.take`)."""
     times = take(len(checks))
-    stamped_checks = []
-    for check, time in zip(checks, times, strict=True):
-        fields = (check.id, check.status, (*check.trail, time))
-        if type(check) is _DetailedCheck:
-            stamped_checks.append(_copy_with_fields(check, fields))
-        else:
-            stamped_checks.append(_make_check(fields))
-    return stamped_checks
-
-
-def _copy_with_fields(check: _DetailedCheck, fields: tuple[object, ...]) -> Check:
-    """Return a check with these fields, and with the cause and reading of `check`."""
-    copy = tuple.__new__(_DetailedCheck, fields)
-    copy._cause = check._cause
-    copy._reading = check._reading
-    return copy
+    return [
+        _make_check((check_id, status, (*trail, time), cause, reading))
+        for (check_id, status, trail, cause, reading), time in zip(checks, times, strict=True)
+    ]
 
 
 def encode(checks: Iterable[Check]) -> Wire:
@@ -129,13 +101,12 @@ def encode(checks: Iterable[Check]) -> Wire:
     The time of hop 1 is omitted because the id contains it.
     """
     entries = []
-    for check in checks:
-        entry: list[str | int | list[int] | None] = [check.id, check.status, *check.trail[1:]]
-        if type(check) is _DetailedCheck:
-            if check.status is _UNAVAILABLE:
-                entry.append(check._cause.packed)
-            if check._reading and check.status in _ANSWERS:
-                entry.append(check._reading.encode())
+    for check_id, status, trail, cause, reading in checks:
+        entry: list[str | int | list[int] | None] = [check_id, status, *trail[1:]]
+        if status is _UNAVAILABLE and cause is not UNRECORDED:
+            entry.append(cause.packed)
+        if reading and status in _ANSWERS:
+            entry.append(reading.encode())
         entries.append(entry)
     return entries
 
@@ -177,11 +148,12 @@ def _decode_check(entry: object, hops: int, is_answered: bool) -> Check:
     elif is_answered or status is not None:
         raise _wrong_status(status, hops)
     if cause is None:
-        return _make_check((check_id, status, trail))
+        return _make_check((check_id, status, trail, UNRECORDED, None))
     return make_failed(check_id, trail, _decode_cause(cause))
 
 
 _ANSWERS = (Status.UNAVAILABLE, Status.AVAILABLE)
+_AVAILABLE = Status.AVAILABLE
 _UNAVAILABLE = Status.UNAVAILABLE
 
 
@@ -194,7 +166,7 @@ def _decode_measured(entry: list[Any], hops: int) -> Check:
     if type(entry[-2]) is list:  # a second reading
         raise _wrong_length(entry, hops)
     (check,) = decode([entry[:-1]], hops)
-    return add_reading(check, reading)
+    return check._replace(reading=reading)
 
 
 def _decode_cause(packed: str) -> Cause:

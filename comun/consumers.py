@@ -41,9 +41,8 @@ def list_consumers(beats: Iterable[Mapping[str, Any]], now: float, supervised: C
 
 
 def _get_queues(beat: Mapping[str, Any]) -> Mapping[str, bool]:
-    """A worker of an earlier release does not list its queues, so assume that it serves its role's."""
-    queues: Mapping[str, bool] | None = beat.get("queues")
-    return {beat["role"]: True} if queues is None else queues
+    queues: Mapping[str, bool] = beat.get("queues") or {}  # the API has none
+    return queues
 
 
 def describe_problems(

@@ -127,10 +127,8 @@ _NEW_IN_1 = (
 )
 UPGRADE = {0: (*_NEW_IN_1, *_NEW_IN_2), 1: _NEW_IN_2}  # stored version → statements that upgrade it to VERSION
 
-# SQL expressions that treat lines of older generations as archived. Version 0 marked those rows explicitly.
+# SQL for a file's present generation. Lines of older ones are archived; version 0 marked those rows explicitly.
 PRESENT = "ifnull((SELECT generation FROM files WHERE name = '{}'), 0)"
-ARCHIVED = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE hops END"  # hop bits, for the `checks` table
-LINE = f"CASE answers WHEN {PRESENT.format(ANSWERS)} THEN line END"
 
 
 class Committed(NamedTuple):

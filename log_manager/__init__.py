@@ -5,8 +5,6 @@ A SQLite ledger records the lines already written, so that redelivered messages 
 
 from typing import Any
 
-import comun  # noqa: F401 registers the old import paths
-
 
 def __getattr__(name: str) -> Any:
     """Start the launcher only for `celery -A log_manager.celery worker`, not whenever a module is imported."""

@@ -3,5 +3,3 @@
 Read `web.py` and `tasks.py` first. `app.py` is the entry point. `wiring.py` and `worker.py` add the panel and the
 watching of targets, which are in `observatorio`. `serving` is the ASGI entry point.
 """
-
-import comun  # noqa: F401 registers the old import paths

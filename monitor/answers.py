@@ -46,7 +46,7 @@ def _format_line(check: Check, targets: Targets) -> str:
     The call center's line ends with the status, which scripts match, so its cause gets a line of its own.
     Only names and causes are searched for secrets: searching every line took a quarter of this worker's CPU.
     """
-    check_id, status, _trail = check
+    check_id, status = check.id, check.status
     line = f"{check_id} {STATUS_MESSAGES[status]}"
     if key := get_key(check_id):
         target_and_cause = clean_lines(targets.name_of(key) + _format_cause(check.cause))

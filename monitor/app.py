@@ -20,11 +20,8 @@ dependencies.require()  # stops with a clear message if the installed packages a
 
 from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
-from monitor.wiring import *  # noqa: F403 your code below may use its objects, such as `bus` and `results`
 from monitor.wiring import beat, build_app
-from monitor.worker import celery, intake, settings
-
-__all__ = ["app", "application", "celery", "server"]
+from monitor.worker import bus, celery, intake, results, settings  # noqa: F401 your code below may use them
 
 app = build_app()  # an ordinary Flask application, with `GET /status` from `web.py`, and the panel
 

@@ -124,7 +124,7 @@ class Results:
                     self._delete_result(check_id)
                     continue
                 settled_ids.add(check_id)
-                if stored != outcomes[check_id]:  # another result came first, though it may have been trimmed since
+                if not _is_same_result(stored, outcomes[check_id]):  # another came first; it may be trimmed by now
                     winners.discard(check_id)
                     outcomes[check_id] = stored or outcomes[check_id]
             unsettled = [check for check in unsettled if check.id not in settled_ids]
@@ -186,6 +186,10 @@ class Results:
                     return
                 if outcome == "pinned":
                     pinned += 1
+
+
+def _is_same_result(stored: Check | None, check: Check) -> bool:
+    return stored is not None and (stored.status, stored.trail) == (check.status, check.trail)
 
 
 def _split_by_second(checks: Sequence[Check]) -> list[tuple[int, list[Check]]]:

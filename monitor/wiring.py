@@ -1,7 +1,7 @@
 """Wiring of the monitor's API: the routes of a check from `web.py`, the panel, the access guard and the heartbeat.
 
-`app.py` calls `build_app`, and takes every name of this module, so that a user's code there can use them. Nothing here
-needs an edit to add a route. `worker.py` makes the objects that the API shares with the monitor's worker.
+`app.py` calls `build_app`. Nothing here needs an edit to add a route. `worker.py` makes the objects that the API shares
+with the monitor's worker.
 """
 
 from functools import partial

@@ -3,5 +3,3 @@
 `probes` asks a target, `counters` counts the answers, `watch` turns them into states, incidents and alerts, and `panel`
 shows all that. Each imports only those before it. The roles' launchers assemble the parts that they use.
 """
-
-import comun  # noqa: F401 registers the old import paths

@@ -1,3 +1,1 @@
 """The call centre receptor role: answers each check from a simulated model or by probing a real component."""
-
-import comun  # noqa: F401 registers the old import paths

@@ -16,8 +16,8 @@ from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.receptor_choice import ActiveReceptor
+from observatorio.probes.named_targets import NamedTargets
 from observatorio.watch import targets_file
-from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.receptor import Receptor
 from receptor_de_callcenter.tasks import register
 

@@ -2,28 +2,26 @@
 
 import logging
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from celery import signals
 
-from comun.checks import Check
+from comun.checks import Check, with_answer
+from comun.draws import count_draws
 from comun.i18n.language import _, use_session_language
 from comun.ids import get_key
-from comun.messages import Route
+from comun.messages import Route, Status
 from comun.messaging.bus import Bus
+from comun.simulation import Decide
 from comun.store.probe_leases import ProbeLeases
+from observatorio.probes.background import Background
+from observatorio.probes.named_targets import NamedTargets
 from observatorio.watch import targets_file
-from receptor_de_callcenter.availability import AnswerModel, bernoulli, count_draws, draw_number
-from receptor_de_callcenter.background import Background, with_answer
-from receptor_de_callcenter.compat import prefer_edited_bernoulli
-from receptor_de_callcenter.components import Ask
-from receptor_de_callcenter.draws import Decide
-from receptor_de_callcenter.named_targets import NamedTargets
 from receptor_de_callcenter.receptor import Receptor
 
 log = logging.getLogger(__name__)
-Answerer = Receptor | AnswerModel | Ask  # what a launcher may give to `register`
+Answerer = Receptor | Callable[[str], bool | Status]  # what a launcher may give to `register`
 
 
 class Dispatcher:
@@ -43,7 +41,7 @@ class Dispatcher:
         elif concurrency != 1:
             with use_session_language():
                 raise TypeError(_("concurrency es para una función propia; para un modelo, use RECEPTOR_CONCURRENCY"))
-        receptor.is_available = prefer_edited_bernoulli(bernoulli, is_available, draw_number)
+        receptor.is_available = is_available
         if named is None:
             named = NamedTargets.make_or_exit(
                 targets_file.load_or_exit(receptor.settings), bus.store, receptor.settings

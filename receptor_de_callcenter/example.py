@@ -9,8 +9,8 @@ import shutil
 import time
 from collections.abc import Callable
 
+from comun.draws import draw_first_number
 from comun.installation import WORK_DIR
-from receptor_de_callcenter.availability import bernoulli
 
 ENOUGH = 100_000_000  # bytes
 LINES = 3
@@ -27,7 +27,7 @@ def has_room(check_id: str) -> bool:
 def simulated_line(check_id: str, number: int) -> bool:
     """Call a simulated phone line. It takes 20 ms and is 90 % available, independently of the other lines."""
     time.sleep(LINE_TAKES)
-    return bool(bernoulli(LINE_AVAILABILITY, number, check_id))
+    return draw_first_number(check_id, seed=number) < LINE_AVAILABILITY
 
 
 def redundant(check_id: str, call: Line = simulated_line) -> bool:

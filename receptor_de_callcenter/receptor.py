@@ -8,19 +8,18 @@ from dataclasses import replace
 from comun.causes import SIMULATED, Cause
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
+from comun.config.targets import DEFAULT, Conditions, Target
 from comun.errors import WrongResult, exit_if_misconfigured
 from comun.i18n.language import _, use_session_language
 from comun.messaging.bus import Bus
+from comun.simulation import Decide, simulate_response, toss_coin
 from comun.store.receptor_choice import ActiveReceptor
 from observatorio.probes import build_probe
 from observatorio.probes.cause_log import CauseLog
+from observatorio.probes.failures import Unanswered
 from observatorio.probes.probe_queue import ProbeQueue
-from receptor_de_callcenter.availability import bernoulli
-from receptor_de_callcenter.compat import Answer, answer_for, obey_bernoulli
-from receptor_de_callcenter.components import build_default_target
-from receptor_de_callcenter.draws import Decide, decide_by_number
-from receptor_de_callcenter.registered import RegisteredFunction, Unanswered
-from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulate_attempt, simulated_cause
+from observatorio.probes.simulated import SimulatedProbe
+from receptor_de_callcenter.registered import RegisteredFunction
 
 log = logging.getLogger(__name__)
 
@@ -38,7 +37,7 @@ class Receptor:
         """Raises ConfigurationError if the configured component cannot be set up."""
         self.settings = settings
         self.chosen = chosen
-        self.is_available: Decide = decide_by_number  # the dispatcher sets the draw of `tasks.py`
+        self.is_available: Decide = toss_coin  # the dispatcher sets the draw of `tasks.py`
         self._answered = answered
         self._queues: dict[tuple[Model | Component, float], ProbeQueue] = {}  # only the latest slow model's
         self._function = function
@@ -64,25 +63,21 @@ class Receptor:
         chosen = ActiveReceptor(bus.store, settings, registered.component, limits_batches=not registered.is_serial)
         return cls(settings, chosen, bus.answered, registered)
 
-    def answer(self, ids: Sequence[str]) -> list[Answer]:
-        """Return each check's status, with the reason if the probe gave no valid answer."""
-        return [answer_for(cause) for cause in self.causes(ids)]
-
     def causes(self, ids: Sequence[str]) -> list[Cause | None]:
         """Wait for the answers, and return the cause of each "unavailable" and None for each "available"."""
         model, since = self.chosen.now()
         if isinstance(model, Component) or model.takes_time:
             return self._probe_all(model, since, ids)
         if model.kind == "bernoulli" and not model.malformed:
-            with obey_bernoulli(bernoulli, model.p):
-                answers = [self.is_available(check_id, model.p, model.seed) for check_id in ids]
-            for answer in answers:
-                if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
-                    raise WrongResult(self.is_available, answer, "bool | Status")
-            return [None if answer else SIMULATED for answer in answers]
+            return [self._toss_coin(check_id, model) for check_id in ids]
         now = time.time()
-        responses = [simulate_attempt(model, check_id, now, since, self.is_available) for check_id in ids]
-        return [simulated_cause(response.status) for response in responses]
+        return [simulate_response(model, check_id, now, since, self.is_available).cause for check_id in ids]
+
+    def _toss_coin(self, check_id: str, model: Model) -> Cause | None:
+        answer = self.is_available(check_id, model.p, model.seed)
+        if not isinstance(answer, int):  # after an edit, the text "No disponible" would count as true
+            raise WrongResult(self.is_available, answer, "bool | Status")
+        return None if answer else SIMULATED
 
     def queue(self) -> ProbeQueue | None:
         """Return the queue of the call center's probes, or None if it answers in the task's own thread."""
@@ -116,9 +111,17 @@ class Receptor:
         return queue
 
     def _build_queue(self, model: Model | Component, since: float) -> ProbeQueue:
-        target = build_default_target(model, self.settings.receptor_timeout, self.settings.receptor_headers)
+        timeout = self.settings.receptor_timeout
         at_once = self.settings.receptor_concurrency
         if isinstance(model, Model):
+            target = Target(DEFAULT, model, timeout=timeout)
             return ProbeQueue(target, SimulatedProbe(model, since, self.is_available), at_once=at_once)
+        target = Target(
+            DEFAULT,
+            model,
+            timeout=model.timeout or timeout,
+            headers=tuple(self.settings.receptor_headers.items()),
+            conditions=Conditions(statuses=frozenset([model.expect])),
+        )
         probe = self._function or build_probe(target, model)
         return ProbeQueue(target, probe, at_once=at_once, observe=CauseLog(target).observe)

@@ -13,17 +13,11 @@ from comun.messages import Status
 from comun.messaging.code_watch import CodeWatch, locate_function
 from comun.store.role_errors import ErrorKind
 from observatorio.probes.base import MAX_STUCK_THREADS, BlockingProbe
-from observatorio.probes.failures import Failure
+from observatorio.probes.failures import Failure, Unanswered
 
 WINDOW = 5.0  # seconds over which a serial function's load is measured
 SATURATED = 0.9  # share of that time from which checks must be waiting for it
 ADVICE_LIFETIME = 60  # seconds
-
-
-class Unanswered(Failure):
-    """A registered function raised `error`. That is a mistake in the role's code, so the check gets no answer."""
-
-    __slots__ = ()
 
 
 class RegisteredFunction(BlockingProbe):

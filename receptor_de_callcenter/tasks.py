@@ -6,11 +6,11 @@ Its task arrives on the queue `callcenter`. There is no real call center: each a
 import logging
 
 from comun.checks import Check
+from comun.draws import draw_number
 from comun.messages import Route
 from comun.messaging.bus import Bus
-from receptor_de_callcenter.availability import draw_number
+from observatorio.probes.named_targets import NamedTargets
 from receptor_de_callcenter.dispatcher import Answerer, Dispatcher, summarize_answers
-from receptor_de_callcenter.named_targets import NamedTargets
 
 log = logging.getLogger(__name__)
 

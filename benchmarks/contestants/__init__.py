@@ -12,7 +12,7 @@ from comun.descriptors import raise_socket_limit
 from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
-from monitor.serving.asgi import THREADS
+from monitor.serving.threads import THREADS
 
 CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns before the contestant is ready
     "naive": "benchmarks.contestants.naive",

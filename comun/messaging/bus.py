@@ -1,6 +1,5 @@
 """Register Celery tasks and send each batch of checks to the next one."""
 
-import logging
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -30,8 +29,7 @@ from comun.store.outbox import Outbox
 from comun.store.retry import Loop, retries, retry_with_backoff
 from comun.store.role_errors import ErrorKind
 
-log = logging.getLogger(__name__)
-Work = Callable[[list[Check]], tuple[Sequence[Check], str] | None]
+Work = Callable[[list[Check]], object]
 SMALL_BATCH = 16  # checks; a batch up to this size reports every hop to the log manager
 DEFERRED_HOPS = (Hop.REQUESTED, Hop.ANSWERED, Hop.RETURNED)  # larger batches report these with the next hop
 MAX_DROPPED = 20  # checks; a relay that is made to lose some at random passes one on sooner
@@ -64,12 +62,8 @@ _current_run: ContextVar[_TaskRun] = ContextVar("task_run")
 class Bus:
     """A role's Celery application, store client and clock."""
 
-    insist = staticmethod(retry_with_backoff)
-
-    def __init__(self, settings: Settings, role: Role | str, *, clock: Clock | None = None) -> None:
-        """Create the role's Celery application and make it the default. `role` is a `Role` or its id."""
-        if isinstance(role, str):
-            role = {member.id: member for member in Role}[role]
+    def __init__(self, settings: Settings, role: Role, *, clock: Clock | None = None) -> None:
+        """Create the role's Celery application and make it the default."""
         role_start.flush_printed_lines()
         role_start.explain_direct_run(role, settings.monitor_port)
         self.celery = SuiteCelery(settings, role.id)
@@ -97,7 +91,6 @@ class Bus:
         route: Route,
         *,
         stamp_last: bool = False,
-        portion: Callable[[], int | None] = lambda: None,
         **celery_options: Never,
     ) -> Callable[[Work], Work]:
         """Return a decorator that registers a function as the Celery task of `route`.
@@ -106,11 +99,8 @@ class Bus:
         With `stamp_last`, the timestamp is taken when they are sent on. While the system clock is out of range, it
         waits, because the next hop would reject the timestamp.
 
-        The function must call `send_task`. As in release 1.7.0 and earlier, it may instead return the checks and a
-        console message; they are then sent on, at most `portion()` per message.
-
-        A malformed batch becomes a dead letter. So does one for which the function raises or sends nothing, and
-        `status` then names the function's line. Raises TypeError for any option of `celery.task`.
+        A malformed batch becomes a dead letter. So does one for which the function raises or does not call
+        `send_task`, and `status` then names the function's line. Raises TypeError for any option of `celery.task`.
         """
         if celery_options:
             raise TypeError(_explain_refused_options(list(celery_options)))
@@ -134,15 +124,11 @@ class Bus:
                 token = _current_run.set(run)
                 try:
                     with self.around_task(checks):
-                        result = work(checks)
+                        work(checks)
                 finally:
                     _current_run.reset(token)
-                if run.has_sent:
-                    return
-                outgoing, message = _unpack_result(work, result)
-                self._send_on(run, outgoing, portion())
-                if message:
-                    log.info(message)  # trusted text; as an argument it would be escaped and truncated
+                if not run.has_sent:
+                    raise NothingSent(_explain_nothing_sent(), work)
 
             return work
 
@@ -161,9 +147,6 @@ class Bus:
         expected = run.route.then or Route.WRITE_LOG
         if route is not expected:
             raise WrongRoute(_explain_wrong_route(run.route, route, expected))
-        self._send_on(run, checks, portion)
-
-    def _send_on(self, run: _TaskRun, checks: Iterable[Check], portion: int | None) -> None:
         outgoing = _validate_checks(run.work, checks, run.route)
         if run.stamp_last:
             outgoing = self._add_timestamps(outgoing)
@@ -308,14 +291,9 @@ def _explain_wrong_route(sender: Route, chosen: Route, expected: Route) -> str:
         return rule
 
 
-def _unpack_result(work: Work, result: Any) -> tuple[Any, str]:
-    """Return the checks and the message of a task that has not called `send_task`. Raises NothingSent."""
-    if not isinstance(result, tuple | list) or len(result) != 2:
-        with use_session_language():
-            message = _("la tarea termina sin llamar a bus.send_task; para descartar las consultas, envíe []")
-        raise NothingSent(message, work)
-    checks, message = result
-    return checks, message
+def _explain_nothing_sent() -> str:
+    with use_session_language():
+        return _("la tarea termina sin llamar a bus.send_task; para descartar las consultas, envíe []")
 
 
 def _validate_checks(work: Work, checks: Any, route: Route) -> list[Check]:

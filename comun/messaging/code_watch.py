@@ -42,7 +42,6 @@ _MAX_TEXT = 2_000  # characters of an exception
 _PACKAGES = {"comun", "observatorio", *(role.module.partition(".")[0] for role in Role)}
 # These modules only call a role's code.
 _PLUMBING = (
-    "comun.aliases",
     "comun.messaging.",
     "comun.middleware",
     "comun.store.",

@@ -12,8 +12,6 @@ from comun.messaging.interface import Put, Queues
 from comun.store import entries
 from comun.store.script import Script
 
-__all__ = ["Put", "Queues", "RedisQueues", "build_celery_options", "connect"]
-
 # Arguments: alternating queue names and entries.
 _PUT = "for place = 1, #ARGV, 2 do redis.call('LPUSH', ARGV[place], ARGV[place + 1]) end"
 

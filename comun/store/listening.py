@@ -33,7 +33,7 @@ return 1
 
 
 class Listening(NamedTuple):
-    """When calls could arrive, in epoch seconds. An API of an earlier release keeps no record."""
+    """When calls could arrive, in epoch seconds. There is no record until an API process has listened."""
 
     until: float = inf  # the last moment at which an API process is known to have listened
     gaps: tuple[tuple[float, float], ...] = ()  # the start and end of each earlier interruption, oldest first

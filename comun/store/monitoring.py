@@ -92,8 +92,7 @@ def describe_versions(versions: Mapping[str, str]) -> str:
 
 def _decode_report(text: str) -> MonitoringReport:
     values = json.loads(text)
-    known = {name: values[name] for name in MonitoringReport._fields if name in values}  # an older worker has fewer
-    report = MonitoringReport(**known)
+    report = MonitoringReport(**values)
     counts = (report.total, report.up, report.down, report.late, report.in_maintenance)
     if not all(
         type(count) is int for count in (*counts, report.awaiting_heartbeat, report.unconfirmed, report.unchecked)
@@ -103,7 +102,7 @@ def _decode_report(text: str) -> MonitoringReport:
         at=entries.parse_time(report.at),
         down_causes=_decode_causes(values["down_causes"]),
         late_causes=_decode_causes(values["late_causes"]),
-        maintenance_causes=_decode_causes(values.get("maintenance_causes", {})),
+        maintenance_causes=_decode_causes(values["maintenance_causes"]),
         awaiting_heartbeat_names=[clean(name, 64) for name in report.awaiting_heartbeat_names],
         unconfirmed_names=[clean(name, 64) for name in report.unconfirmed_names],
         unchecked_names=[clean(name, 64) for name in report.unchecked_names],

@@ -3,7 +3,7 @@
 import orjson
 
 from comun import causes, store
-from comun.checks import Check, Reading, add_reading, make_failed
+from comun.checks import Check, Reading, make_failed
 from comun.ids import requested_at
 from comun.messages import PATH_HOPS, Status
 from comun.store import entries
@@ -18,8 +18,6 @@ def encode_result(check: Check) -> str:
     """Encode a result: the status and the hop times after the first, `|` and any reading, `;` and any cause."""
     json_array = orjson.dumps((check.status, *check.trail[1:]))
     numbers = json_array[1:-1].decode()  # without the brackets
-    if type(check) is Check:  # only its subclass can have a reading or a cause
-        return numbers
     if reading := check.reading:
         numbers = f"{numbers}|{','.join(map(str, reading.encode()))}"
     cause = check.cause
@@ -43,5 +41,5 @@ def decode_result(check_id: str, packed: str) -> Check:
         check = make_failed(check_id, check.trail, causes.unpack(cause))
     if reading:
         values = [int(value) for value in reading.split(",")]
-        check = add_reading(check, Reading.decode(values))
+        check = check._replace(reading=Reading.decode(values))
     return check

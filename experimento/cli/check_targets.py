@@ -18,8 +18,9 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.output.terminal import Paint, echo, make_painter, plain
 from experimento.stats.formatting import format_duration
+from observatorio.probes.once import check_once
+from observatorio.probes.queue_once import CheckOutcome
 from observatorio.watch import targets_file
-from receptor_de_callcenter.once import CheckOutcome, check_once
 
 NAGIOS_STATES = ("OK", "WARNING", "CRITICAL", "UNKNOWN")  # by exit code
 _NAGIOS_CODES = {Exit.MET: 0, Exit.NOT_MET: 2, Exit.INCONCLUSIVE: 3}

@@ -15,7 +15,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.messages import QUEUES
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters, export_letter, is_truncated
-from comun.messaging.queues import Queues
+from comun.messaging.interface import Queues
 from comun.store import entries
 from comun.store.requirements import check_format
 from comun.text import clean

@@ -17,7 +17,8 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.store.retry import Loop
 from experimento.supervision.running import is_alive
-from observatorio.watch.alerts.channels import FAILURES, Deliver, channels, describe
+from observatorio.watch.alerts.channels import Deliver, channels
+from observatorio.watch.alerts.failures import FAILURES, describe
 from observatorio.watch.alerts.wording import build_message
 
 REQUEST = "test-alert-{}.request"  # named after the PID that asks

@@ -34,7 +34,7 @@ _MAX_MESSAGE = 65_536  # maximum bytes of a request
 _NOT_FORKED = -1  # sent in place of a PID; the supervisor then starts an ordinary subprocess
 _FORK_TIMEOUT = 10.0  # seconds allowed for a fork, including the preload; a little below the supervisor's GRACE
 _REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
-_DATA = (ROOT / "comun" / "aliases.txt", ROOT / "pyproject.toml")  # what the fork server reads besides modules
+_DATA = (ROOT / "pyproject.toml",)  # what the fork server reads besides modules
 _LAUNCHER = "monitor.worker"  # a user's edit may import it; it would start the monitor's threads in every worker
 
 

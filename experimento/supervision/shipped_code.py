@@ -21,6 +21,7 @@ ORIGINALS = DIGESTS.with_name("shipped_originals.txt")
 MAX_DIFF_LENGTH = 12_000  # characters for each file
 _MAX_SOURCE_LENGTH = 500_000  # characters; a longer module holds data, and masking it would delay the start
 _ANSWERING_PACKAGES = ("monitor", "plataforma_de_mensajes", "receptor_de_callcenter")
+_ANSWERING_MODULES = ("comun/draws.py", "comun/messages.py", "comun/simulation.py")
 PACKAGES = (*_ANSWERING_PACKAGES, "log_manager", "observatorio", "comun")
 EXAMPLE = "examples/voting"  # runs only if a setting or a service names it
 _COPIED = (
@@ -30,8 +31,8 @@ _COPIED = (
     "monitor/worker.py",
     "*/receptor.py",
     "*/example.py",
-    "*/availability.py",
     f"{EXAMPLE}/*.py",
+    "comun/draws.py",
     "comun/messages.py",
 )
 _HEADER = re.compile(r"^==> (\S+) <==\n", re.MULTILINE)
@@ -45,7 +46,7 @@ def list_edited_files(root: Path = ROOT) -> list[str]:
 
 def can_change_answers(name: str) -> bool:
     """The log manager and the tools only measure the answers, so an edit there excuses no difference."""
-    return name.partition("/")[0] in _ANSWERING_PACKAGES or name == "comun/messages.py"
+    return name.partition("/")[0] in _ANSWERING_PACKAGES or name in _ANSWERING_MODULES
 
 
 def read_digests() -> dict[str, str]:

@@ -21,9 +21,6 @@ from monitor.serving.bridge import (
     wrap_in_asgi,
 )
 from monitor.serving.shortcut import Shortcut
-from monitor.serving.threads import THREADS
-
-__all__ = ["PLAIN", "THREADS", "Asgi", "make_asgi_app", "make_flask_cli_app"]
 
 PLAIN = (CHECKS, "GET", b"")
 

@@ -13,7 +13,7 @@ from comun import store
 from comun.checks import Check
 from comun.ids import parse_id, requested_at
 from comun.messages import QUEUES
-from comun.messaging.queues import Queues
+from comun.messaging.interface import Queues
 from comun.store import entries, heartbeat, role_errors
 from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice

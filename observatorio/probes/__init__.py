@@ -11,20 +11,7 @@ from comun.config.receptor_model import PROBE_MODULES, Component
 from comun.config.targets import Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from observatorio.probes.base import BlockingProbe, Probe
-from observatorio.probes.function import FunctionProbe, import_function
-from observatorio.probes.redis import RedisProbe
-from observatorio.probes.tcp import TcpProbe
-
-__all__ = [
-    "BlockingProbe",
-    "FunctionProbe",
-    "Probe",
-    "RedisProbe",
-    "TcpProbe",
-    "build_probe",
-    "import_function",
-]
+from observatorio.probes.base import Probe
 
 
 def build_probe(target: Target, component: Component, store: Redis | None = None) -> Probe:

@@ -34,6 +34,12 @@ class Failure(NamedTuple):
     error: BaseException | None = None  # never logged as it is; see `format_traceback`
 
 
+class Unanswered(Failure):
+    """A function of the receptor raised `error`. That is a mistake in the role's code, so the check gets no answer."""
+
+    __slots__ = ()
+
+
 def walk_exceptions(exc: BaseException) -> Iterator[BaseException]:
     """Yield an exception and then those that led to it."""
     current: BaseException | None = exc

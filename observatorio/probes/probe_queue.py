@@ -13,7 +13,7 @@ from comun.causes import Cause, Code
 from comun.checks import Reading
 from comun.config.targets import Target
 from comun.http.conditions import check_latency
-from observatorio.probes import Probe
+from observatorio.probes.base import Probe
 from observatorio.probes.event_loop import ProbeLoop, get_probe_loop
 from observatorio.probes.failures import Failure, classify_timeout
 

@@ -9,11 +9,10 @@ import redis
 
 from comun import store
 from comun.config.settings import Settings
-from comun.config.targets import NO_TARGETS, Job, Targets
+from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import StoreUnavailable
-from comun.messages import Role
-from comun.messaging.queues import Queues
-from comun.store import Writer, entries, heartbeat
+from comun.messaging.interface import Queues
+from comun.store import Writer, heartbeat
 from comun.store.lease import Lease
 from comun.store.retry import Loop, start_periodic
 from observatorio.counters.buffer import CountBuffer
@@ -43,7 +42,6 @@ class Watcher:
     ) -> None:
         self.lease = Lease(client, store.WATCHER)
         self._settings = settings
-        self._tracks_api = any(isinstance(target.probe, Job) for target in targets)
         self._client = client
         self._queues = queues
         self._counters = figures
@@ -54,7 +52,7 @@ class Watcher:
         self._watched_from = self._watched_to = 0  # epoch seconds
         self._outage_start: float | None = None
         self._outage_end = 0.0  # epoch seconds; end of the last broker outage long enough to make checks late
-        self._polled_at = self._api_seen_at = self._api_down_at = 0.0  # epoch seconds
+        self._polled_at = 0.0  # epoch seconds
 
     def start(self, tick: float = TICK) -> Loop:
         """Start a background thread that polls every `tick` seconds."""
@@ -80,9 +78,8 @@ class Watcher:
         start = time.monotonic()
         self._count_watched_second(int(now))
         self._record_outage(now)
-        self._track_api(now)
         had_time = not now - self._settings.check_deadline <= self._outage_end <= now
-        self._targets.look(lambda: now + time.monotonic() - start, had_time=had_time, api_down_at=self._api_down_at)
+        self._targets.look(lambda: now + time.monotonic() - start, had_time=had_time)
         self._record_restarts(now)
         self._record_broker_restart(now)
         self._polled_at = now
@@ -108,22 +105,6 @@ class Watcher:
             if duration > self._settings.check_deadline / 2:
                 self._outage_end = now
             self._outage_start = None
-
-    def _track_api(self, now: float) -> None:
-        """Note whether the API, which receives the calls of jobs, has gone away without keeping a record.
-
-        Under `flask run` it shows no sign of life until its first request, so its absence counts only for an hour.
-        """
-        if self._tracks_api and entries.fetch_reply(self._client, "EXISTS", store.LISTENED):
-            self._tracks_api = False
-            self._api_down_at = 0.0
-        if self._tracks_api:
-            running = heartbeat.filter_running(heartbeat.read_beats(self._client).values(), now)
-            if any(beat["role"] == Role.API.id for beat in running):
-                self._api_seen_at = now
-            elif 0 <= now - self._api_seen_at <= heartbeat.RETENTION:
-                self._api_down_at = now
-            self._api_down_at = min(self._api_down_at, now)  # in case the clock was set back
 
     def _record_restarts(self, now: float) -> None:
         detected = detect_restarts(heartbeat.read_beats(self._client), now)

@@ -13,7 +13,7 @@ import pytest
 from comun.config.settings import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
-FIRST_SHARED_MODULES = ("aliases.py", "installation.py", "quoting.py", "dependencies.py", "secrets.py")
+FIRST_SHARED_MODULES = ("installation.py", "quoting.py", "dependencies.py", "secrets.py")
 FIRST_SHARED_MODULES += ("requirements_file.py",)
 FIRST_MODULES = ("bootstrap.py", "environment.py", "pythons.py")
 
@@ -27,7 +27,7 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "tools").mkdir()
     shutil.copy(ROOT / "tools" / "install_with_uv.py", tmp_path / "tools")
     (tmp_path / "comun").mkdir()
-    for name in ("__init__.py", "aliases.txt", *FIRST_SHARED_MODULES):
+    for name in ("__init__.py", *FIRST_SHARED_MODULES):
         shutil.copy(ROOT / "comun" / name, tmp_path / "comun")
     shutil.copy(ROOT / "pyproject.toml", tmp_path)
     (tmp_path / "celery_accounting").symlink_to(ROOT / "celery_accounting")

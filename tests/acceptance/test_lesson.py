@@ -13,14 +13,15 @@ import click
 import pytest
 
 import test_monitor
+from comun.causes import Code
 from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from experimento.__main__ import main
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.target import list_faults
-from receptor_de_callcenter.compat import connect
 from tests.acceptance.conftest import ROOT, Suite
+from tests.support.call_center import ask
 
 PAGES = ("experiments.md", "es/experiments.md")
 SHORT = ("--seconds", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %
@@ -102,7 +103,8 @@ def test_each_variable_is_a_setting_and_its_value_is_allowed() -> None:
         assert set(variables) <= known
         model = Settings.load(variables).receptor
         if isinstance(model, Component):
-            assert connect(model, 2.0, {})("an id") in (True, False)
+            cause = ask(model.text)
+            assert cause is None or cause.code is Code.REPORTED
 
 
 def test_the_lesson_on_the_example_uses_its_faults_and_variables():

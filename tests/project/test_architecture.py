@@ -12,7 +12,6 @@ from typing import NamedTuple
 
 import pytest
 
-from comun.aliases import MOVED
 from comun.messages import Role
 
 ROOT = Path(__file__).parents[2]
@@ -87,11 +86,6 @@ def calls_at_import(tree: ast.Module) -> Iterator[str]:
 
 def test_there_are_modules_to_look_at(modules: list[Module]) -> None:
     assert {module.package for module in modules} == set(PACKAGES)
-
-
-def test_project_code_uses_no_old_import_path(modules: list[Module]) -> None:
-    old = [name for module in modules for name in module.imports() if {name, name.rpartition(".")[0]} & MOVED.keys()]
-    assert old == []
 
 
 def test_what_another_package_uses_says_what_it_does(modules: list[Module]) -> None:

@@ -9,7 +9,7 @@ from typing import Any
 
 from comun.checks import Check
 from comun.ids import new_id, to_bytes
-from comun.ledger_format import ANSWERS, ARCHIVED, LEDGER, LINE, LOGS, MARK, Committed, format_events
+from comun.ledger_format import ANSWERS, LEDGER, LOGS, MARK, PRESENT, Committed, format_events
 from comun.messages import Hop, Status
 from log_manager.ledger import Ledger
 from tests.support import forks
@@ -67,7 +67,9 @@ def known_row(directory: Path, number: int) -> dict[str, int | None] | None:
     """Return a check's ledger row, or None."""
     names = ("hops", "status", "t2", "t3", "t4", "t5", "t6", "line", "archived")
     key = to_bytes(told_by(Hop.REQUESTED, number).id)
-    columns = ", ".join((*names[:7], LINE, ARCHIVED))
+    line = f"CASE answers WHEN {PRESENT.format(ANSWERS)} THEN line END"
+    archived = f"CASE logs WHEN {PRESENT.format(LOGS)} THEN archived ELSE hops END"
+    columns = ", ".join((*names[:7], line, archived))
     found = _one(directory / LEDGER, f"SELECT {columns} FROM checks WHERE id = ?", key)  # noqa: S608
     return None if found is None else dict(zip(names, found, strict=True))
 

@@ -17,25 +17,7 @@ from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
 from comun.shell import prepend_own_programs, resolve_command, running_command, split_command
 from observatorio.watch.alerts.delivery import Delivery, RecipientHistory
-from observatorio.watch.alerts.failures import FAILURES, DeliveryFailed, describe, read_retry_after
-
-__all__ = [
-    "ATTEMPTS",
-    "FAILURES",
-    "FIRST_PAUSE",
-    "LONGEST_PAUSE",
-    "TIMEOUT",
-    "Deliver",
-    "DeliveryFailed",
-    "channels",
-    "compute_pause",
-    "deliver_with_retries",
-    "describe",
-    "hash_destination",
-    "post",
-    "read_retry_after",
-    "run",
-]
+from observatorio.watch.alerts.failures import FAILURES, describe, read_retry_after
 
 log = logging.getLogger(__name__)
 TIMEOUT = 10.0  # seconds for one attempt of the webhook or the command
@@ -78,15 +60,14 @@ def deliver_with_retries(
     *,
     attempts: int = ATTEMPTS,
     first_pause: float = FIRST_PAUSE,
-    is_wanted: Callable[[], bool] = lambda: True,
     report: Callable[[str], object] = log.warning,
     defer: Callable[[Delivery], object] | None = None,
-) -> bool | None:
+) -> bool:
     """Deliver one alert that is in no backlog, retrying with backoff. Return whether anybody may have got it.
 
-    Returns None if `is_wanted` is false before a retry. Each failure is passed to `report`. A recipient who does not
-    reply needs a long pause. If `defer` is given, it gets the delivery in place of that wait. The caller is then
-    about to exit, so a Retry-After above LONGEST_PAUSE ends the retries too.
+    Each failure is passed to `report`. A recipient who does not reply needs a long pause. If `defer` is given, it gets
+    the delivery in place of that wait. The caller is then about to exit, so a Retry-After above LONGEST_PAUSE ends the
+    retries too.
     """
     delivery = Delivery(alert)
     history = RecipientHistory()
@@ -106,8 +87,6 @@ def deliver_with_retries(
         if is_too_long or attempt == attempts or delivery.is_refused or rest > pause:
             break
         time.sleep(pause)
-        if not is_wanted():
-            return None
     is_partly_delivered = is_too_long and delivery.may_have_arrived
     if defer and (delivery.unanswered or is_partly_delivered):
         defer(delivery)

@@ -17,6 +17,7 @@ from comun.store import entries
 from comun.text import clean
 from observatorio.watch.alerts import channels
 from observatorio.watch.alerts.delivery import RecipientHistory, is_pager
+from observatorio.watch.alerts.failures import FAILURES, describe
 from observatorio.watch.alerts.outlet import FileBacklog, name_backlog_file
 from observatorio.watch.alerts.refusal import LONGEST_DETAIL
 from observatorio.watch.alerts.stoppage import Stoppage, build_alert
@@ -49,7 +50,7 @@ def alert_failed_start(
     stoppage = Stoppage(FAILED_START, detail, since, now)
     alert = build_alert(stoppage)
 
-    def deliver(name: str) -> bool | None:
+    def deliver(name: str) -> bool:
         defer = partial(backlogs[name].settle, is_finished=False)
         return channels.deliver_with_retries(name, deliveries[name], alert, attempts=attempts, report=say, defer=defer)
 
@@ -88,8 +89,8 @@ def _retry_unanswered(name: str, deliver: channels.Deliver, backlog: FileBacklog
             continue
         try:
             delivery.attempt(deliver, now, history)
-        except channels.FAILURES as exc:
-            say(f"alert channel={name} attempt=deferred failed={channels.describe(exc)}")
+        except FAILURES as exc:
+            say(f"alert channel={name} attempt=deferred failed={describe(exc)}")
             # A refused connection, for example, does not end the silence.
             delivery.unanswered = {
                 recipient: history.extend_silence(recipient, now)

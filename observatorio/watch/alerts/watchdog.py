@@ -31,6 +31,7 @@ from comun.messages import Role
 from comun.store import entries, heartbeat, monitoring
 from comun.store.retry import Loop
 from observatorio.watch.alerts import channels
+from observatorio.watch.alerts.failures import describe
 from observatorio.watch.alerts.outlet import Outlet, name_backlog_file
 from observatorio.watch.alerts.refusal import RefusalJudge
 from observatorio.watch.alerts.stoppage import Facts, Stoppage, StoppageJudge, build_alert
@@ -258,5 +259,5 @@ def ping(url: str) -> str:
     except urllib.error.HTTPError as exc:
         return f"HTTP {exc.code}"
     except (OSError, ValueError, http.client.HTTPException) as exc:
-        return channels.describe(exc)
+        return describe(exc)
     return ""

@@ -80,11 +80,10 @@ class TargetWatcher:
         self._outbox = Outbox(client)
         self._cleaned_at = 0.0  # epoch seconds
 
-    def look(self, clock: Callable[[], float], *, had_time: bool, api_down_at: float = 0.0) -> None:
+    def look(self, clock: Callable[[], float], *, had_time: bool) -> None:
         """Poll once. `clock` returns epoch seconds. Raises StoreUnavailable.
 
         `had_time` is false just after a broker outage, when overdue checks are not the call center's fault.
-        `api_down_at` is the last time at which no API process could receive a job's call.
         """
         self._adopt_edit(clock())
         self._note_poll(clock())
@@ -92,7 +91,7 @@ class TargetWatcher:
         answers, waiting = self._store.answers()
         updates = {
             DEFAULT_KEY: self._follow_default(states.of(DEFAULT_KEY), clock(), had_time=had_time),
-            **self._follow_named(states, answers, api_down_at),
+            **self._follow_named(states, answers),
         }
         now = clock()  # read after the answers, so that no incident is detected before its last failure
         changes = _Changes(closed=[(DEFAULT_KEY, incident) for incident in states.migrated])
@@ -164,16 +163,14 @@ class TargetWatcher:
             flips += overdue_flips
         return state, flips
 
-    def _follow_named(
-        self, states: States, answers: Sequence[Check], api_down_at: float
-    ) -> Mapping[str, tuple[TargetState, list[Flip]]]:
+    def _follow_named(self, states: States, answers: Sequence[Check]) -> Mapping[str, tuple[TargetState, list[Flip]]]:
         updates: dict[str, tuple[TargetState, list[Flip]]] = {}
         periods = maintenance.read_periods_of(self._client, self._targets, answers)
         for check in answers:
             key = get_key(check.id)
             state, flips = updates.get(key) or (states.of(key), [])
             target = self._watched.get(key)
-            if target and not target.is_default and not target.is_excused(state, check, api_down_at):
+            if target and not target.is_default:
                 state, flip = apply_named_answers(
                     state,
                     [check],

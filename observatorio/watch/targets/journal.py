@@ -72,11 +72,6 @@ class Journal:
             with store.translate_errors():
                 self._client.rpop(_make_alerts_key(channel))  # a corrupt alert would block the queue
 
-    def drop_alert(self, channel: str, alert: Alert) -> None:
-        """Remove this alert from a channel's queue, if it is still there. Raises StoreUnavailable."""
-        with store.translate_errors():
-            self._client.lrem(_make_alerts_key(channel), -1, json.dumps(alert))
-
     def list_undelivered(self, channel: str) -> list[Alert]:
         """Return a channel's queued and deferred alerts. Raises StoreUnavailable."""
         key = _make_alerts_key(channel)
@@ -164,7 +159,7 @@ def _decode_alert(text: str) -> Alert:
         or not isinstance(alert["text"], str)
         or alert["kind"] not in ("flip", "reminder", "removed", "monitoring")
     ):
-        raise ValueError("not an alert of ours")  # `drop_alert` finds an alert only by its exact JSON
+        raise ValueError("not an alert of ours")  # `settle` finds an alert only by its exact JSON
     return cast(Alert, alert)
 
 

@@ -12,18 +12,12 @@ from observatorio.watch.alerts.channels import (
     ATTEMPTS,
     FIRST_PAUSE,
     LONGEST_PAUSE,
-    TIMEOUT,
     channels,
-    deliver_with_retries,
-    post,
-    run,
 )
 from observatorio.watch.alerts.courier import Courier
 from observatorio.watch.alerts.delivery import is_pager
 from observatorio.watch.targets.alerts import Alert
 from observatorio.watch.targets.journal import Journal, StoredBacklog
-
-__all__ = ["ATTEMPTS", "FIRST_PAUSE", "TICK", "TIMEOUT", "Deliver", "Notifier", "channels", "post", "run"]
 
 TICK = 0.5  # seconds between polls of the alert queue
 
@@ -76,17 +70,3 @@ class Notifier:
         while self._lease.held and self._is_ready():
             if not self._courier.deliver_next():
                 return
-
-    def insist(self, alert: Alert) -> bool | None:
-        """Deliver one alert, retrying with backoff. Return whether anybody may have got it.
-
-        Returns None if, between attempts, this worker lost the lease or another worker delivered the alert.
-        """
-        return deliver_with_retries(
-            self._name,
-            self._deliver,
-            alert,
-            attempts=ATTEMPTS,
-            first_pause=FIRST_PAUSE,
-            is_wanted=lambda: self._lease.held and self._journal.next_alert(self._name) == alert,
-        )

@@ -3,12 +3,10 @@
 from dataclasses import dataclass
 from math import inf
 
-from comun.checks import Check
 from comun.config.receptor_model import Model
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Job, Target, Targets
 from comun.ids import DEFAULT_KEY
-from comun.messages import Status
 from observatorio.watch.targets.state import TargetState, Thresholds
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
@@ -43,17 +41,6 @@ class WatchedTarget:
         if not self.interval:
             return False
         return now - state.checked / 1e6 > self.longest_gap if state.checked else bool(state.failed)
-
-    def is_excused(self, state: TargetState, check: Check, api_down_at: float) -> bool:
-        """Return whether a job's missed call may be the API's fault. `api_down_at` is when it was last seen down.
-
-        A call that fell due during the outage could not arrive, so the target gets another period from its end. This
-        is only for an API of an earlier release, which keeps no record of listening (`comun.store.listening`).
-        """
-        if self.period is None or check.status is Status.AVAILABLE or state.failing or not api_down_at:
-            return False
-        fell_due = state.checked / 1e6 <= api_down_at + self.grace
-        return fell_due and check.trail[-1] / 1e6 <= api_down_at + self.period + self.grace
 
 
 def build_roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str, WatchedTarget]:

@@ -14,6 +14,7 @@ from comun import store
 from comun.causes import Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
+from comun.draws import draw_first_number
 from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongResult, WrongRoute
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Role, Route, Status
@@ -26,7 +27,6 @@ from comun.store.role_errors import KEYS, ErrorKind, read_errors
 from experimento.supervision.reloader import Reloader
 from monitor.check_view import watch_routes
 from receptor_de_callcenter import tasks
-from receptor_de_callcenter.availability import bernoulli
 from receptor_de_callcenter.dispatcher import Dispatcher
 from receptor_de_callcenter.receptor import Receptor
 from receptor_de_callcenter.registered import RegisteredFunction
@@ -87,15 +87,18 @@ def test_any_other_answer_is_named_with_its_function(bus, answer, name, concurre
 
 
 @pytest.mark.parametrize(
-    ("work", "detail"),
+    ("make_answers", "detail"),
     [
-        (lambda checks: ("done", checks), "str ≠ list[Check]"),
-        (lambda checks: ([True], ""), "[bool] ≠ [Check]"),
-        (lambda checks: (checks, ""), "Check(status=None) ≠ Check(status=Status)"),
-        (lambda checks: ([checks[0]._replace(status=True)], ""), "Check(status=bool) ≠ Check(status=Status)"),
+        (lambda checks: "done", "str ≠ list[Check]"),
+        (lambda checks: [True], "[bool] ≠ [Check]"),
+        (lambda checks: checks, "Check(status=None) ≠ Check(status=Status)"),
+        (lambda checks: [checks[0]._replace(status=True)], "Check(status=bool) ≠ Check(status=Status)"),
     ],
 )
-def test_a_wrong_result_is_blamed_on_the_task_that_returned_it(bus, work, detail):
+def test_a_wrong_result_is_blamed_on_the_task_that_sent_it(bus, make_answers, detail):
+    def work(checks):
+        bus.send_task(Route.PLATFORM_CALLBACK, make_answers(checks))
+
     bus.task(Route.CALLCENTER_REQUEST)(work)
     with pytest.raises(WrongResult):
         run_task(bus)
@@ -103,7 +106,7 @@ def test_a_wrong_result_is_blamed_on_the_task_that_returned_it(bus, work, detail
     assert (error.detail, error.places, bus.sent) == (detail, [locate(work)], [])
 
 
-@pytest.mark.parametrize("result", [None, True])
+@pytest.mark.parametrize("result", [None, True, ([], "sent")])
 def test_a_task_that_sends_nothing_is_named(bus, result):
     def work(_checks):
         return result
@@ -222,11 +225,13 @@ def test_a_retry_draws_again_and_a_redelivery_does_not(bus, model, attempts_in_d
     assert sum(statuses) / 800 == pytest.approx(expected, abs=0.05)
 
 
-def test_the_first_draw_is_that_of_bernoulli(bus):
+def test_a_task_answers_with_each_checks_first_number(bus):
     settings = bus.celery.settings
     tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bus.answered))
     run_task(bus, [[new_id(NOW, number), None, NOW] for number in range(200)])
-    assert [check.status for check in bus.sent] == [bernoulli(0.9, 0, new_id(NOW, number)) for number in range(200)]
+    assert [check.status for check in bus.sent] == [
+        draw_first_number(new_id(NOW, number), 0) < 0.9 for number in range(200)
+    ]
 
 
 def test_a_task_may_send_its_checks_in_several_messages_or_drop_them(bus):
@@ -245,16 +250,6 @@ def test_a_task_may_send_its_checks_in_several_messages_or_drop_them(bus):
 @pytest.mark.parametrize("options", ["", "&malformed=0.0001%", "&latency=1ms"])
 def test_an_edit_of_the_draw_decides_the_answers(bus, monkeypatch, options):
     monkeypatch.setattr(tasks, "is_available", lambda check_id, _availability, _seed: check_id == BATCH[0][0])
-    settings = Settings.load({"RECEPTOR_MODEL": f"bernoulli?p=0{options}"})
-    tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bool))
-    run_task(bus)
-    assert [check.status for check in bus.sent] == [Status.AVAILABLE, Status.UNAVAILABLE]
-
-
-@pytest.mark.parametrize("options", ["", "&malformed=0.0001%", "&latency=1ms"])
-def test_an_edit_of_bernoulli_decides_the_answers(bus, monkeypatch, options):
-    for module in ("receptor", "simulated_probe"):
-        monkeypatch.setattr(f"receptor_de_callcenter.{module}.bernoulli", lambda _p, _seed, asked: asked == BATCH[0][0])
     settings = Settings.load({"RECEPTOR_MODEL": f"bernoulli?p=0{options}"})
     tasks.register(bus, Receptor(settings, ActiveReceptor(bus.store, settings), bool))
     run_task(bus)
@@ -428,7 +423,7 @@ def test_a_second_registration_is_named_with_its_line(bus):
 
 def test_a_relay_that_passes_on_nothing_is_named(bus):
     def relay(_checks):
-        return [], ""
+        bus.send_task(Route.CALLCENTER_REQUEST, [])
 
     bus.task(Route.PLATFORM_REQUEST)(relay)
     bus.celery.tasks[Route.PLATFORM_REQUEST.task]([[new_id(NOW, number), None] for number in range(20)])

@@ -58,10 +58,11 @@ def test_a_beat_counts_what_the_broker_refused_the_process(broker_url: str) -> N
 
 BEATS = """
 import os, sys
-from comun import heartbeat, store
+from comun import store
+from comun.store import heartbeat
 client = store.connect(sys.argv[1])
 heartbeat.start(client, "platform", lambda: 0)
-while not heartbeat.known(client):
+while not heartbeat.read_beats(client):
     pass
 print("beats", flush=True)
 input()

@@ -13,16 +13,15 @@ from pathlib import Path
 import brotli
 import pytest
 
-from comun.config.receptor_model import parse
 from comun.errors import ConfigurationError
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT
-from comun.http.client import ClientLimit, HttpError, fetch, fetch_all
+from comun.http.client import HttpError, fetch, fetch_all
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
 from experimento.workload.reachability import Unreachable, check_reachable
-from receptor_de_callcenter.compat import connect
+from tests.support.call_center import ask
 from tests.support.raw_server import answering, response
 from tests.support.tls import certificate, ended_here
 
@@ -56,7 +55,7 @@ def load(url, more=ID_IN_BODY, model=ONCE, timeout=20):
 
 
 def is_available(url):
-    return connect(parse(url), 5, {})("id")
+    return ask(url, receptor_timeout=5) is None
 
 
 def resolve_to(monkeypatch, *addresses):
@@ -243,8 +242,8 @@ def test_an_expected_redirect_is_not_followed():
 
 
 def test_a_login_page_does_not_make_a_component_available(caplog):
-    with answering(redirecting(302, "/login")) as server, pytest.raises(ClientLimit):
-        is_available(server.url)
+    with answering(redirecting(302, "/login")) as server:
+        assert not is_available(server.url)
     assert "302 → /login" in caplog.text
 
 

@@ -13,8 +13,8 @@ ROOT = Path(__file__).parents[3]
 ONE, OTHER = "redis://:s3cret@127.0.0.1:7001/0", "redis://127.0.0.1:7002/0"
 HOLD = """
 import pathlib, sys
-from comun.logs_claim import claim
-claim(pathlib.Path(sys.argv[1]), sys.argv[2:])
+from comun.logs_claim import claim_directory
+claim_directory(pathlib.Path(sys.argv[1]), sys.argv[2:])
 print(flush=True)
 input()
 """

@@ -41,8 +41,6 @@ def project(tmp_path: Path) -> Path:
     shutil.copy(ROOT / "comun" / "installation.py", tmp_path / "comun")
     for name in (
         "__init__.py",
-        "aliases.py",
-        "aliases.txt",
         "quoting.py",
         "requirements_file.py",
         "secrets.py",

@@ -24,10 +24,11 @@ from comun import store
 from comun.checks import make_requested
 from comun.config.settings import Settings
 from comun.ids import new_id
-from comun.messages import Hop, Role
+from comun.messages import Hop, Role, Status
 from comun.messaging import celery_app
 from comun.messaging.bus import Bus
 from comun.messaging.dead_letters import DeadLetters
+from comun.simulation import toss_coin
 from comun.store import heartbeat
 from comun.store.outbox import Outbox
 from monitor.intake import Intake
@@ -35,7 +36,6 @@ from monitor.results import Results
 from monitor.web import create_app
 from observatorio.counters.buffer import Tally
 from observatorio.counters.call_center import CounterStore
-from receptor_de_callcenter.availability import bernoulli
 from tests.support.broker_process import BrokerProcess, stranger
 from tests.support.ledger import FILES, line_of, read_lines, told_by
 from tests.support.waiting import wait_until
@@ -151,8 +151,8 @@ def test_many_at_once_with_two_log_managers_leave_each_line_once_and_whole(suite
         while not both_have_written():
             ids += suite.ask_at_once(20)
         shown = [suite.get(f"/status/{check_id}")["text"] for check_id in ids]
-    answer = partial(bernoulli, suite.settings.receptor_availability, suite.settings.receptor_seed)
-    assert shown == [answer(check_id).text for check_id in ids]
+    answer = partial(toss_coin, availability=suite.settings.receptor_availability, seed=suite.settings.receptor_seed)
+    assert shown == [Status(answer(check_id)).text for check_id in ids]
     assert sorted(suite.lines(ANSWERS)) == sorted(shown)
     console = re.findall(
         r"([0-9a-f-]{36}) Respuesta recibida .+ Status - (.+)\n", (suite.directory / "monitor-0.txt").read_text()

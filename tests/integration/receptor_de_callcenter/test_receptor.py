@@ -15,39 +15,44 @@ from types import SimpleNamespace
 import pytest
 
 from comun import store
+from comun.causes import Code
 from comun.config.receptor_model import Component, Model, parse
 from comun.config.settings import Settings
+from comun.config.targets import DEFAULT, Target
 from comun.errors import ConfigurationError
-from comun.messages import Status
 from comun.store import receptor_choice
 from comun.store.receptor_choice import ActiveReceptor
-from receptor_de_callcenter import asking
-from receptor_de_callcenter.compat import LATE, Asker, Trouble, connect
+from observatorio.probes.function import FunctionProbe
+from observatorio.probes.probe_queue import ProbeQueue
 from receptor_de_callcenter.receptor import Receptor
+from tests.support import call_center
 from tests.support.hostile_server import attacking
 from tests.support.stub import Handler, serving
 from tests.support.waiting import free_port, wait_until
 
-UP, DOWN, UNREADABLE = (
-    (Status.AVAILABLE, None),
-    (Status.UNAVAILABLE, None),
-    (Status.UNAVAILABLE, Trouble.UNREADABLE),
-)
+UP, DOWN, LATE, UNREADABLE = "up", "down", "late", "unreadable"
+ANSWER_BY_CODE = {Code.TIMEOUT: LATE, Code.PROTOCOL: UNREADABLE, Code.EXCEPTION: UNREADABLE, Code.CLIENT: UNREADABLE}
 IDS = [str(number) for number in range(20)]
 
 
-def component(text: str) -> Component:
-    found = parse(text)
-    assert isinstance(found, Component)
-    return found
+def classify(causes):
+    return [ANSWER_BY_CODE.get(cause.code, DOWN) if cause else UP for cause in causes]
 
 
-def asked(text: str, header: str = "", timeout: float = 1.0) -> asking.Answer:
+def answer_all(receptor, ids):
+    return classify(receptor.causes(ids))
+
+
+def asked(text: str, header: str = "") -> str:
     """Ask a component once."""
-    found = component(text)
-    settings = Settings(receptor_header=header)
-    ask = connect(found, found.timeout or timeout, settings.receptor_headers)
-    return Asker(ask, timeout=found.timeout or timeout, at_once=1).all(["an id"])[0]
+    return answer_all(call_center.make_receptor(text, receptor_header=header, receptor_timeout=1.0), ["an id"])[0]
+
+
+def make_asker(function, *, timeout, at_once, answered=bool, most_stuck=256):
+    """Return a function that asks `function` about some ids, as a `python:` component is asked."""
+    target = Target(DEFAULT, Component("", "python", ""), timeout=timeout)
+    queue = ProbeQueue(target, FunctionProbe(function, most_stuck), at_once=at_once)
+    return lambda ids: classify(failure and failure.cause for failure in queue.run_all(ids, answered))
 
 
 def test_many_are_asked_at_once_but_no_more_than_may_be_and_each_gets_its_own_answer() -> None:
@@ -63,8 +68,8 @@ def test_many_are_asked_at_once_but_no_more_than_may_be_and_each_gets_its_own_an
             working -= 1
         return int(check_id) % 2 == 0
 
-    asker = Asker(ask, timeout=5, at_once=4, answered=lambda: answered.update(["one"]))
-    assert asker.all(IDS) == [UP, DOWN] * 10
+    asker = make_asker(ask, timeout=5, at_once=4, answered=lambda: answered.update(["one"]))
+    assert asker(IDS) == [UP, DOWN] * 10
     assert most == 4
     assert answered["one"] == 20
 
@@ -81,9 +86,9 @@ def test_who_hangs_or_raises_counts_as_not_available_and_keeps_nobody_else_waiti
             raise TimeoutError
         return True
 
-    asker = Asker(ask, timeout=0.1, at_once=4)
-    assert asker.all(IDS) == [LATE, UNREADABLE, LATE, *[UP] * 17]
-    assert asker.all(IDS[3:]) == [UP] * 17  # the thread that hangs is not missed
+    asker = make_asker(ask, timeout=0.1, at_once=4)
+    assert asker(IDS) == [LATE, UNREADABLE, LATE, *[UP] * 17]
+    assert asker(IDS[3:]) == [UP] * 17  # the thread that hangs is not missed
     released.set()
 
 
@@ -92,23 +97,22 @@ def test_an_answer_after_its_time_is_none() -> None:
         time.sleep(0.2)
         return True
 
-    assert Asker(ask, timeout=0.1, at_once=1).all(["late"]) == [LATE]
+    assert make_asker(ask, timeout=0.1, at_once=1)(["late"]) == [LATE]
 
 
-def test_with_too_many_calls_that_never_end_nothing_more_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asking, "MOST_LOST", 4)
+def test_with_too_many_calls_that_never_end_nothing_more_is_asked() -> None:
     released, calls = threading.Event(), Counter[str]()
 
     def ask(check_id: str) -> bool:
         calls["all"] += 1
         return released.wait(60)
 
-    asker = Asker(ask, timeout=0.05, at_once=2)
+    asker = make_asker(ask, timeout=0.05, at_once=2, most_stuck=4)
     for _ in range(3):
-        assert asker.all(["a", "b"]) == [LATE] * 2
+        assert asker(["a", "b"]) == [LATE] * 2
     assert calls["all"] == 4
     released.set()
-    wait_until(lambda: asker.all(["c"]) == [UP], timeout=5)
+    wait_until(lambda: asker(["c"]) == [UP], timeout=5)
 
 
 @pytest.mark.parametrize(
@@ -124,7 +128,7 @@ def test_with_too_many_calls_that_never_end_nothing_more_is_asked(monkeypatch: p
     ],
 )
 def test_a_service_over_http_is_available_when_it_answers_what_is_expected_in_time(
-    script: str, options: str, answer: asking.Answer
+    script: str, options: str, answer: str
 ) -> None:
     with serving(script) as server:
         assert asked(f"{server.url}{options}") == answer
@@ -133,8 +137,7 @@ def test_a_service_over_http_is_available_when_it_answers_what_is_expected_in_ti
 
 def test_a_service_that_sends_its_answer_byte_by_byte_keeps_no_thread() -> None:
     with attacking("drip:10") as server:
-        with pytest.raises(TimeoutError):
-            connect(component(f"{server.url}?timeout=1s"), 1, {})("id")
+        assert asked(f"{server.url}?timeout=1s") == LATE
         server.released.set()
 
 
@@ -176,8 +179,7 @@ def test_what_is_no_answer_counts_as_none(kind: str) -> None:
                     connection.sendall(b"\x00\xff" * 40_000)
 
         threading.Thread(target=babble, daemon=True).start()
-        status, _ = asked(f"{kind}://127.0.0.1:{server.getsockname()[1]}")
-        assert status is Status.UNAVAILABLE
+        assert asked(f"{kind}://127.0.0.1:{server.getsockname()[1]}") != UP
 
 
 def test_a_port_that_is_open_and_a_broker_that_answers_are_available(broker_url: str) -> None:
@@ -219,7 +221,7 @@ def test_another_simulated_receptor_answers_once_it_was_chosen_and_then_the_one_
     chosen = ActiveReceptor(client, settings)
     chosen.start()
     receptor = Receptor(settings, chosen, bool)
-    assert receptor.answer(IDS) == [UP] * 20
+    assert answer_all(receptor, IDS) == [UP] * 20
     for text, answer in (
         ("bernoulli?p=0", DOWN),
         ("bernoulli?hang=100%", LATE),
@@ -229,12 +231,12 @@ def test_another_simulated_receptor_answers_once_it_was_chosen_and_then_the_one_
         model = parse(text)
         assert isinstance(model, Model)
         receptor_choice.choose(client, model, configured=settings.receptor.shown)
-        wait_until(lambda want=answer: receptor.answer(IDS) == [want] * 20, timeout=10)
+        wait_until(lambda want=answer: answer_all(receptor, IDS) == [want] * 20, timeout=10)
     ActiveReceptor(client, settings).start()  # a worker that starts again goes on with what was chosen
     assert (choice := receptor_choice.read(client))
     assert choice.shown == "schedule?down=0s-1h"
     receptor_choice.forget(client)
-    wait_until(lambda: receptor.answer(IDS) == [UP] * 20, timeout=10)
+    wait_until(lambda: answer_all(receptor, IDS) == [UP] * 20, timeout=10)
     assert (choice := receptor_choice.read(client))
     assert choice.shown == settings.receptor.shown
 
@@ -270,22 +272,22 @@ def test_each_receptor_keeps_its_own_model_until_one_is_selected_for_all(
         return choice.shown, choice.expected
 
     first, second = start(1, "bernoulli?p=1"), start(2, "bernoulli?p=0")
-    assert first.answer(["a"]) + second.answer(["a"]) == [UP, DOWN]
+    assert answer_all(first, ["a"]) + answer_all(second, ["a"]) == [UP, DOWN]
     assert describe() == ("bernoulli?p=0 + bernoulli?p=1", None)
     client.hdel(store.WORKERS, "2")
-    assert (first.answer(["a"]), describe()) == ([UP], ("bernoulli?p=1", 1))
+    assert (answer_all(first, ["a"]), describe()) == ([UP], ("bernoulli?p=1", 1))
     receptor_choice.choose(client, parse("bernoulli?p=1"), configured="bernoulli?p=1")
-    assert second.answer(["a"]) + start(3, "bernoulli?p=0").answer(["a"]) == [UP, UP]
+    assert answer_all(second, ["a"]) + answer_all(start(3, "bernoulli?p=0"), ["a"]) == [UP, UP]
 
 
 @pytest.mark.parametrize(("configured", "answer"), [("bernoulli?p=1", DOWN), ("bernoulli?p=0", UP)])
 def test_an_earlier_releases_choice_applies_if_it_was_selected(
-    settings: Settings, configured: str, answer: asking.Answer
+    settings: Settings, configured: str, answer: str
 ) -> None:
     client = store.connect(settings.broker_url)
     entry = {"model": "bernoulli?p=0", "shown": "bernoulli?p=0", "expected": 0, "since": 1.0, "configured": configured}
     client.set(store.RECEPTOR_MODEL, json.dumps(entry))
-    assert Receptor(settings, ActiveReceptor(client, settings), bool).answer(["a"]) == [answer]
+    assert answer_all(Receptor(settings, ActiveReceptor(client, settings), bool), ["a"]) == [answer]
 
 
 def test_a_restarted_receptor_gives_no_answer_under_its_old_settings(settings: Settings) -> None:
@@ -295,7 +297,7 @@ def test_a_restarted_receptor_gives_no_answer_under_its_old_settings(settings: S
     chosen = ActiveReceptor(client, new_settings)
     chosen.takes_time()  # the heartbeat starts first
     chosen.start()
-    assert Receptor(new_settings, chosen, bool).answer(IDS) == [DOWN] * 20
+    assert answer_all(Receptor(new_settings, chosen, bool), IDS) == [DOWN] * 20
 
 
 @pytest.mark.parametrize("model", ["python:os:system", "http://h/", "nothing", 7])
@@ -332,6 +334,5 @@ def test_a_component_that_closes_its_connections_when_it_likes_is_no_less_availa
                         connection.recv(4096)  # the next call on it has no answer
 
         threading.Thread(target=serve, daemon=True).start()
-        found = component(f"http://127.0.0.1:{server.getsockname()[1]}/")
-        ask = connect(found, 5, {})
-        assert [ask("an id") for _ in range(3)] == [True] * 3
+        receptor = call_center.make_receptor(f"http://127.0.0.1:{server.getsockname()[1]}/", receptor_timeout=5)
+        assert [receptor.causes(["an id"]) for _ in range(3)] == [[None]] * 3

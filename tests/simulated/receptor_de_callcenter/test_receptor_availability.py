@@ -9,7 +9,8 @@ import pytest
 
 from comun.config.receptor_model import Model, parse
 from comun.ids import new_id
-from receptor_de_callcenter.availability import bernoulli, is_up
+from comun.simulation import is_up
+from receptor_de_callcenter.tasks import is_available
 
 IDS = [new_id(1_790_000_000_000_000 + 137 * n, n * 2_654_435_761) for n in range(10_000)]
 
@@ -23,14 +24,14 @@ def interval(probability: float, count: int) -> tuple[float, float]:
 @pytest.mark.parametrize("seed", [0, 1, 2**63 - 1])
 @pytest.mark.parametrize("availability", [0.9, 0.5, 0.02])
 def test_over_ten_thousand_ids_the_share_is_what_was_set(availability: float, seed: int) -> None:
-    answer = partial(bernoulli, availability, seed)
+    answer = partial(is_available, availability=availability, seed=seed)
     available = sum(map(answer, IDS))
     low, high = interval(availability, len(IDS))
     assert low <= available <= high
 
 
 def test_answers_of_neighbouring_ids_are_independent() -> None:
-    answers = list(map(partial(bernoulli, 0.5, 0), IDS))
+    answers = list(map(partial(is_available, availability=0.5, seed=0), IDS))
     agreeing = sum(one == other for one, other in pairwise(answers))
     low, high = interval(0.5, len(IDS) - 1)
     assert low <= agreeing <= high

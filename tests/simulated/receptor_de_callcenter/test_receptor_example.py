@@ -7,8 +7,8 @@ from math import prod
 
 import pytest
 
+from comun.draws import draw_first_number
 from comun.ids import new_id
-from receptor_de_callcenter.availability import bernoulli
 from receptor_de_callcenter.example import LINE_AVAILABILITY, LINES, Line, redundant, voting
 
 Tactic = Callable[[str, Line], bool]
@@ -55,7 +55,7 @@ def test_the_availability_of_a_tactic_follows_from_that_of_its_lines(
 def test_over_many_checks_the_simulated_lines_come_to_the_same(
     tactic: Tactic, availability: float, price: float
 ) -> None:
-    ask = counted(tactic, lambda asked, number: bool(bernoulli(LINE_AVAILABILITY, number, asked)))
+    ask = counted(tactic, lambda asked, number: draw_first_number(asked, number) < LINE_AVAILABILITY)
     found = [ask(check_id) for check_id in IDS]
     assert sum(yes for yes, _ in found) / len(IDS) == pytest.approx(availability, abs=0.005)
     assert sum(calls for _, calls in found) / len(IDS) == pytest.approx(price, abs=0.01)

@@ -1,13 +1,12 @@
 """Causes and target keys, in a check, on the wire and in a stored result."""
 
-import pickle
 import uuid
 
 import orjson
 import pytest
 
 from comun.causes import MAX_DETAIL, UNRECORDED, Cause, Code, unpack
-from comun.checks import EARLIEST, Check, Reading, add_reading, decode, encode, make_failed, make_requested, stamp
+from comun.checks import EARLIEST, Check, Reading, decode, encode, make_failed, make_requested, stamp
 from comun.errors import MalformedMessage
 from comun.i18n.language import use_language
 from comun.ids import DEFAULT_KEY, add_target_key, get_key, new_id, requested_at, target_key
@@ -30,18 +29,9 @@ def test_the_key_of_a_name_never_changes():
     assert target_key("web") == "2bef5066"  # stored ids and counters depend on it
 
 
-def test_a_failed_check_still_has_three_fields():
-    check = make_failed(ID, TRAIL, CAUSE)
-    check_id, status, trail = check
-    assert check == Check(check_id, status, trail) == (ID, Status.UNAVAILABLE, TRAIL)
-    assert pickle.loads(pickle.dumps(check)).cause == CAUSE  # noqa: S301 the test's own
-
-
-@pytest.mark.parametrize(
-    ("status", "cause"), [(Status.UNAVAILABLE, UNRECORDED), (Status.AVAILABLE, None), (None, None)]
-)
+@pytest.mark.parametrize(("status", "cause"), [(Status.UNAVAILABLE, CAUSE), (Status.AVAILABLE, None), (None, None)])
 def test_only_an_unavailable_check_has_a_cause(status, cause):
-    assert Check(ID, status, TRAIL).cause == cause
+    assert Check(ID, status, TRAIL).cause == (cause and UNRECORDED)
     assert make_failed(ID, TRAIL, CAUSE)._replace(status=status).cause == cause
 
 
@@ -97,7 +87,7 @@ def test_a_reading_survives_every_hop_and_the_store(reading, cause):
     (check,) = make_requested([new_id(EARLIEST, 1)])
     trail = (*check.trail, EARLIEST + 1)
     check = make_failed(check.id, trail, cause) if cause else Check(check.id, Status.AVAILABLE, trail)
-    checks = [add_reading(check, reading)]
+    checks = [check._replace(reading=reading)]
     for hops in (3, 4, 5):
         checks = decode(orjson.loads(orjson.dumps(encode(stamp(checks, lambda _count: [EARLIEST + 9])))), hops)
     stored = decode_result(check.id, encode_result(checks[0]))

@@ -14,7 +14,7 @@ NOW = 1_000.0
     ("fields", "workers", "wrong_workers"),
     [
         ({"queues": {"platform": True}}, 1, []),
-        ({}, 1, []),  # an earlier release
+        ({"role": "api", "queues": None}, 0, []),
         ({"queues": {}}, 0, []),  # a mistyped -Q
         ({"role": "monitor", "queues": {"platform": False}}, 0, [7]),  # started in another folder
         ({"beat": NOW - 60}, 0, []),  # killed or frozen

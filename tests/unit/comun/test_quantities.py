@@ -6,7 +6,7 @@ from contextlib import suppress
 import click
 import pytest
 
-from comun.config.durations import rate_of, seconds_of
+from comun.config.durations import seconds_of
 from comun.config.receptor_model import Latency
 from comun.config.receptor_model import parse as parse_model
 from comun.errors import ConfigurationError
@@ -139,7 +139,7 @@ def test_random_text_raises_nothing_but_quantity_errors():
 
 
 def test_the_lenient_shortcuts_read_decimals():
-    assert (seconds_of("1.500s"), rate_of("1,500/s"), seconds_of("soon"), rate_of("")) == (1.5, 1.5, None, None)
+    assert (seconds_of("1.500s"), seconds_of("soon")) == (1.5, None)
 
 
 @pytest.mark.parametrize(

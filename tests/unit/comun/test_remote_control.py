@@ -2,15 +2,17 @@
 
 import base64
 import json
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from comun.errors import MalformedMessage
-from comun.messaging.remote_control import MAX_BROADCAST_SIZE, only_ping, restrict, validate_broadcast
+from comun.messaging.remote_control import MAX_BROADCAST_SIZE, PING, restrict, validate_broadcast
 from tests.support.hostile_broadcast import OBEYED, command, orders, packed
 
+only_ping = partial(validate_broadcast, only=PING)
 REPLY = {"reply_to": {"exchange": "reply.celery.pidbox", "routing_key": "a1b2"}, "ticket": "t1"}
 
 

@@ -23,7 +23,8 @@ from observatorio.counters.call_center import RECENT, CounterStore
 from observatorio.counters.time_buckets import Count, list_chunks
 from observatorio.panel import history
 from observatorio.panel.availability import WindowFigures, measure_window, plan_window
-from observatorio.watch.targets.journal import Journal
+from observatorio.watch.alerts.delivery import Delivery
+from observatorio.watch.targets.journal import Journal, StoredBacklog
 from observatorio.watch.watcher import Watcher
 from tests.support.accepted import AcceptedResults
 from tests.support.unconfirmed import fails_once
@@ -281,7 +282,7 @@ def test_a_flip_is_kept_as_a_fact_and_told_to_every_channel_once(bench: Bench, w
     assert journal.receptor().status is Status.UNAVAILABLE
     alert = journal.next_alert("webhook")
     assert alert and alert["text"] == "El receptor de call center pasó de «Disponible :)» a «No disponible :(»"
-    journal.drop_alert("webhook", alert)
+    StoredBacklog(journal, "webhook").settle(Delivery(alert), is_finished=True)
     assert journal.next_alert("webhook") is None
     watcher.look(bench.now + 2 * 3_600)  # well after the hour: the alert is dated at the end of its look
     reminder = journal.next_alert("webhook")

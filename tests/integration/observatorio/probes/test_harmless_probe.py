@@ -13,7 +13,7 @@ import pytest
 
 from comun import store
 from comun.causes import Code, Obstacle
-from receptor_de_callcenter.once import check_once
+from observatorio.probes.once import check_once
 from tests.support.packaging import share_celery
 from tests.support.probed_shop import FOREIGN, RunningShop, Shop
 from tests.support.servers import redis_server

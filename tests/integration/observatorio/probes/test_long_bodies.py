@@ -24,10 +24,10 @@ from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.client import send_one_request
 from observatorio.panel.target_rows import Entry, build_row
+from observatorio.probes.once import check_once
 from observatorio.watch import target_table
 from observatorio.watch.targets.codec import decode_state, encode_state
 from observatorio.watch.targets.state import TargetState
-from receptor_de_callcenter.once import check_once
 from tests.integration.observatorio.probes.test_ordinary_sites import CHUNKED, EVENTS, HTML, head, listening, streaming
 from tests.support.evidence import write_experiment
 

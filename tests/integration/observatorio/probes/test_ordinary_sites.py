@@ -19,11 +19,10 @@ from cryptography.hazmat.primitives import hashes, serialization
 from yarl import URL
 
 from comun.causes import Cause, Code
-from comun.config.receptor_model import parse
-from comun.http.client import ClientLimit, fetch, is_safe_redirect
+from comun.http.client import fetch, is_safe_redirect
 from comun.http.repair import ResponseRepair
-from receptor_de_callcenter.compat import connect
 from tests.integration.observatorio.probes.test_probes import cause_of
+from tests.support.call_center import ask
 from tests.support.raw_server import answering, response
 from tests.support.tls import ended_here
 
@@ -233,8 +232,7 @@ def test_a_target_that_opts_in_follows_a_redirect_to_another_origin_without_its_
             url = server.url.replace("//", "//user:password@")
             assert (cause_of(url).code, other.received) == (Code.STATUS, [])
             assert cause_of(url, headers={"X-Key": "key", "Cookie": "b=2"}, external_redirects=True) is None
-            with pytest.raises(ClientLimit):  # the call center gets the rate of a load
-                connect(parse(server.url), 5, {})("id")
+            assert ask(server.url, receptor_timeout=5).code is Code.STATUS  # the call center gets the rate of a load
         (request,) = other.received
         assert not {"authorization", "x-key", "cookie"} & {name.lower() for name in request.headers}
         with answering(redirect(location)) as server:  # temporary, so perhaps a provider's outage page

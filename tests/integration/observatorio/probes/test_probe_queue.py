@@ -9,8 +9,10 @@ import pytest
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Conditions, Target
-from observatorio.probes import FunctionProbe, Probe, probe_queue
+from observatorio.probes import probe_queue
+from observatorio.probes.base import Probe
 from observatorio.probes.event_loop import ProbeLoop
+from observatorio.probes.function import FunctionProbe
 from observatorio.probes.probe_queue import ProbeQueue
 from tests.support.waiting import wait_until
 

@@ -8,8 +8,8 @@ import pytest
 import redis
 
 from comun.causes import Cause, Code, Obstacle
+from observatorio.probes.once import check_once
 from observatorio.probes.queue_state import StoredHistory
-from receptor_de_callcenter.once import check_once
 from tests.support.servers import redis_server
 from tests.support.waiting import wait_until
 

@@ -27,7 +27,8 @@ from comun.errors import ConfigurationError
 from comun.log_lines import install_record_factory
 from experimento.cli import send_alert
 from experimento.exits import Exit
-from observatorio.watch.alerts.channels import FAILURES, channels, describe, read_retry_after
+from observatorio.watch.alerts.channels import channels
+from observatorio.watch.alerts.failures import FAILURES, describe, read_retry_after
 from tests.support.tls import certificate
 
 DOWN = {

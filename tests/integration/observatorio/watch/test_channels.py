@@ -6,7 +6,7 @@ import pytest
 
 from comun import store
 from comun.messaging.queues import RedisQueues
-from observatorio.watch.alerts.channels import DeliveryFailed
+from observatorio.watch.alerts.failures import DeliveryFailed
 from observatorio.watch.targets.journal import Journal
 from observatorio.watch.targets.notify import Notifier
 from observatorio.watch.watcher import Watcher

@@ -73,7 +73,7 @@ def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkey
     client = store.connect(broker_url)
     lease, journal = Lease(client, "lease"), Journal(client)
     lease.renew()
-    for name, deliver in notify.channels(settings).items():
+    for name, deliver in channels.channels(settings).items():
         journal.write(alerts=[ALERT], channels=[name])
         notify.Notifier(name, deliver, journal, lease).start()
     wait_until(lambda: hook.alerts, 10)
@@ -81,11 +81,9 @@ def test_a_webhook_that_fails_is_tried_again(broker_url: str, hook: Hook, monkey
     assert hook.alerts == [ALERT]
 
 
-def test_a_failed_delivery_logs_its_http_status(broker_url, hook, monkeypatch, caplog):
-    monkeypatch.setattr("observatorio.watch.targets.notify.ATTEMPTS", 1)
-    deliver = notify.channels(Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto"))["webhook"]
-    client = store.connect(broker_url)
-    assert notify.Notifier("webhook", deliver, Journal(client), Lease(client, "lease")).insist(ALERT) is False
+def test_a_failed_delivery_logs_its_http_status(hook, caplog):
+    deliver = channels.channels(Settings(alert_webhook=f"http://127.0.0.1:{hook.server_port}/secreto"))["webhook"]
+    assert not channels.deliver_with_retries("webhook", deliver, ALERT, attempts=1)
     assert "channel=webhook attempt=1 failed=HTTP 500" in caplog.text
     assert "secreto" not in caplog.text
 
@@ -94,43 +92,18 @@ def test_a_command_gets_the_alert_on_its_input(tmp_path: Path) -> None:
     script = tmp_path / "guardar.py"
     script.write_text("import sys; open(sys.argv[1], 'w').write(sys.stdin.read())")
     settings = Settings(alert_command=f"'{sys.executable}' {script} '{tmp_path}/con espacio.json'")
-    notify.channels(settings)["command"](ALERT)
+    channels.channels(settings)["command"](ALERT)
     assert json.loads((tmp_path / "con espacio.json").read_text()) == ALERT
 
 
 @pytest.mark.parametrize("command", ["/no/existe", f"'{sys.executable}' -c 1/0", "comillas 'sin cerrar"])
 def test_an_alert_that_cannot_be_delivered_is_given_up_in_the_end_without_telling_its_address(
-    command: str, broker_url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    command: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0.0)
-    monkeypatch.setattr("observatorio.watch.targets.notify.ATTEMPTS", 3)
-    deliver = notify.channels(Settings(alert_command=command))["command"]
-    client = store.connect(broker_url)
-    lease, journal = Lease(client, "lease"), Journal(client)
-    lease.renew()
-    journal.write(alerts=[ALERT], channels=["command"])
-    assert notify.Notifier("command", deliver, journal, lease).insist(ALERT) is False
+    deliver = channels.channels(Settings(alert_command=command))["command"]
+    assert not channels.deliver_with_retries("command", deliver, ALERT, attempts=3, first_pause=0)
     assert "given up" in caplog.text
     assert command not in caplog.text
-
-
-def test_what_another_worker_delivered_meanwhile_is_not_delivered_again(
-    broker_url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("observatorio.watch.targets.notify.FIRST_PAUSE", 0.0)
-    client = store.connect(broker_url)
-    lease, journal = Lease(client, "lease"), Journal(client)
-    lease.renew()
-    journal.write(alerts=[ALERT, {**ALERT, "status": "available"}], channels=["webhook"])
-    tried = []
-
-    def deliver(alert: Alert) -> None:
-        tried.append(alert)
-        journal.drop_alert("webhook", alert)  # by the other one
-        raise OSError
-
-    assert notify.Notifier("webhook", deliver, journal, lease).insist(ALERT) is None
-    assert tried == [ALERT]
 
 
 def test_a_command_gets_none_of_the_secrets(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -138,7 +111,7 @@ def test_a_command_gets_none_of_the_secrets(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setenv("LANG", "C.UTF-8")
     script = tmp_path / "guardar.py"
     script.write_text("import json, os, sys; json.dump(dict(os.environ), open(sys.argv[1], 'w'))")
-    notify.run(f"'{sys.executable}' {script} {tmp_path}/entorno.json", ALERT)
+    channels.run(f"'{sys.executable}' {script} {tmp_path}/entorno.json", ALERT)
     given = json.loads((tmp_path / "entorno.json").read_text())
     assert set(given) - {"LC_CTYPE", "__CF_USER_TEXT_ENCODING"} <= {"PATH", "HOME", "LANG"}
     assert given["LANG"] == "C.UTF-8"
@@ -153,8 +126,8 @@ def test_only_2xx_delivers_and_no_redirect_is_followed(hook: Hook, monkeypatch: 
     hook.failures, hook.refusal = 1, code
     address = f"http://127.0.0.1:{hook.server_port}/"
     with pytest.raises(OSError, match=f"status {code}"):
-        notify.post(address, ALERT)
-    notify.post(address, ALERT)
+        channels.post(address, ALERT)
+    channels.post(address, ALERT)
     assert hook.alerts == [ALERT]
 
 
@@ -166,6 +139,6 @@ def test_a_retry_waits_as_long_as_the_webhook_asks(hook, monkeypatch, header, pa
     pauses = []
     monkeypatch.setattr(channels, "time", SimpleNamespace(sleep=pauses.append, time=lambda: 100))
     hook.failures, hook.refusal, hook.retry_after = 1, 429, header
-    deliver = partial(notify.post, f"http://127.0.0.1:{hook.server_port}/")
+    deliver = partial(channels.post, f"http://127.0.0.1:{hook.server_port}/")
     assert channels.deliver_with_retries("webhook", deliver, ALERT)
     assert (pauses, hook.alerts) == ([pause], [ALERT])

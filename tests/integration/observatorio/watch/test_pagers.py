@@ -14,7 +14,8 @@ from comun import store
 from comun.causes import Cause, Code
 from comun.config.settings import Settings
 from comun.messages import Status
-from observatorio.watch.alerts.channels import FAILURES, channels, describe
+from observatorio.watch.alerts.channels import channels
+from observatorio.watch.alerts.failures import FAILURES, describe
 from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES
 from observatorio.watch.alerts.stoppage import Stoppage, build_alert
 from observatorio.watch.targets import alerts

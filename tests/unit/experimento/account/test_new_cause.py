@@ -39,11 +39,12 @@ from experimento.diagnosis import history
 from experimento.diagnosis import model
 from experimento.diagnosis.report import render
 from experimento.diagnosis import risks as predictions
+from experimento.causes.model import Deployment
 from experimento.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
 
 finding = only([received(), started(), failed("OSError: [Errno 28]")], [worker()])
-risks = predictions.predict_risks([worker()], Expected(10), append_only=True)
+risks = predictions.list_risks(Deployment([worker()], Expected(10), True))
 proof = Proof(Trial.CHILD_KILL, "worker-kill-child", counts={"accepted": 1}, diagnoses=(to_document(finding),))
 history.write_report(folder, model.DiagnosisReport("app", "e.toml", 0, {}, {}, tuple(risks), (), (proof,), True))
 report = history.read_report(folder)

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.model import Expected
-from experimento.diagnosis.risks import collect_settings, predict_risks
+from experimento.causes.model import Deployment, Expected
+from experimento.diagnosis.risks import collect_settings, list_risks
 from experimento.journal.workers import TaskSettings, Worker
 
 LATE = TaskSettings(acks_late=True, reject_on_worker_lost=True)
@@ -29,9 +29,7 @@ def worker(task=LATE, **settings):
 
 
 def causes(*workers, expected=EXPECTED, append_only=True):
-    return [
-        risk.diagnosis for risk in predict_risks(workers, expected, append_only=append_only) if not risk.is_tradeoff
-    ]
+    return [risk.diagnosis for risk in list_risks(Deployment(workers, expected, append_only)) if not risk.is_tradeoff]
 
 
 @pytest.mark.parametrize(
@@ -82,7 +80,7 @@ def test_one_worker_may_serve_what_another_lacks():
 
 def test_a_task_that_overrides_the_application_is_named_alone():
     mixed = worker(tasks={"work": LATE, "mail": replace(LATE, acks_late=False)})
-    risk = predict_risks([mixed, mixed], EXPECTED, append_only=True)[0]
+    risk = list_risks(Deployment([mixed, mixed], EXPECTED, True))[0]
     assert (risk.diagnosis, risk.tasks, risk.remedy) == (Diagnosis.EARLY_ACK, ("mail",), Remedy.TASK_LATE_ACK)
     assert collect_settings([mixed], append_only=None)["mail: acks_late"] == "False"
 

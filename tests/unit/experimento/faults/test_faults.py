@@ -24,7 +24,7 @@ from experimento.faults.experiment import FaultLoad, build_experiment, is_steady
 from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
 from experimento.faults.runner import FaultRun
 from experimento.faults.sandbox import Sandbox
-from experimento.faults.target import STOCK, load_described_system
+from experimento.faults.target import STOCK, FaultScope
 from experimento.faults.verdict_text import describe_verdict, explain_requirement, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.wording import explain_assumption
@@ -171,16 +171,14 @@ def test_an_unreconciled_fault_run_is_inconclusive() -> None:
     assert "sin contabilizar" in describe_verdict(played)
 
 
-def test_a_described_system_without_processes_is_not_the_suite(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_described_system_without_processes_is_not_the_suite(tmp_path: Path) -> None:
     path = tmp_path / "experiment.toml"
     path.write_text('name = "shop"\n[app]\n[put]\nurl = "http://shop/{id}"\n')
-    monkeypatch.setenv("EXPERIMENT", str(path))
-    system = load_described_system(Settings())
+    system = FaultScope.of_file(Settings(), str(path)).system
     assert system is not None
     assert system.tables.name == "shop"
     for own in (STOCK, ""):
-        monkeypatch.setenv("EXPERIMENT", str(own))
-        assert load_described_system(Settings()) is None
+        assert FaultScope.of_file(Settings(), str(own)).system is None
 
 
 def test_one_clients_outage_is_not_the_sum_of_two_clients() -> None:

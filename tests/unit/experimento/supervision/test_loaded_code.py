@@ -20,7 +20,7 @@ SHIPPED = {
     TASKS: "from comun.clock import TICK\nTRIES = 1\n",
     "log_manager/app.py": "from comun.clock import TICK\n",
     "comun/clock.py": "TICK = 1\n",
-    "receptor_de_callcenter/availability.py": "SHARE = 0.9\n",
+    "receptor_de_callcenter/example.py": "SHARE = 0.9\n",
     VOTER: "QUORUM = 2\n",
 }
 CALLCENTER = ChildSpec("callcenter", ("celery", "-A", "receptor_de_callcenter.app.celery"), WORKERS, bool, "callcenter")
@@ -151,9 +151,9 @@ def test_a_file_is_read_by_its_coding_line(suite):
     assert suite.start(CALLCENTER)["edits"][0]["diff"].endswith('\n+CONTRASEÑA = "***"')
 
 
-def test_a_download_without_git_has_the_diff_of_the_receptors_availability(suite):
-    suite.append(TASKS, "from . import availability\n")
-    suite.append("receptor_de_callcenter/availability.py", "SHARE = 1\n")
+def test_a_download_without_git_has_the_diff_of_the_receptors_example(suite):
+    suite.append(TASKS, "from . import example\n")
+    suite.append("receptor_de_callcenter/example.py", "SHARE = 1\n")
     assert suite.start(CALLCENTER)["edits"][0]["diff"].endswith(" SHARE = 0.9\n+SHARE = 1")
 
 

@@ -14,8 +14,8 @@ from experimento.supervision import rollback
 from tests.support.waiting import wait_until
 
 KEEPS = (
-    "import sys; from pathlib import Path; from experimento.supervision import undo\n"
-    "undo.keep(Path(sys.argv[1]), 'given', [undo.write(Path(sys.argv[2]), '0')])\n"
+    "import sys; from pathlib import Path; from experimento.supervision import rollback\n"
+    "rollback.keep(Path(sys.argv[1]), 'given', [rollback.write(Path(sys.argv[2]), '0')])\n"
     "print('kept', flush=True); sys.stdin.read()"
 )
 

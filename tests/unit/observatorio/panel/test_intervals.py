@@ -31,7 +31,7 @@ def test_the_bounds_are_those_of_scipy():
 def test_the_panel_and_the_budget_load_neither_scipy_nor_numpy():
     code = (
         "import sys; from observatorio.panel import api, availability, budget, runs_api;"
-        "share = availability.Share(9, 10); share.as_json(); budget.failing([share]);"
+        "share = availability.Share(9, 10); share.as_json(); budget.estimate_failure_rate([share]);"
         "assert not {'scipy', 'numpy'} & set(sys.modules)"
     )
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)

@@ -29,10 +29,10 @@ from observatorio.panel.runs import Runs
 from observatorio.panel.runs_api import RunSources, make_runs_api
 from observatorio.panel.snapshot import make_empty_snapshot
 from observatorio.watch.job_calls import make_job_routes
-from observatorio.watch.targets.alerts import Flip, build_flip_event
+from observatorio.watch.targets.alerts import build_flip_event
 from observatorio.watch.targets.events import Event
 from observatorio.watch.targets.journal import Journal
-from observatorio.watch.targets.state import TargetState
+from observatorio.watch.targets.state import Flip, TargetState
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.25

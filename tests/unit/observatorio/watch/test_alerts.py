@@ -4,15 +4,9 @@ from comun.checks import Check
 from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Status
-from observatorio.watch.targets.alerts import (
-    Thresholds,
-    apply_answers,
-    apply_overdue_checks,
-    is_confirmed_down,
-    is_reminder_due,
-    is_silent,
-)
+from observatorio.watch.targets.alerts import apply_answers, apply_overdue_checks, is_reminder_due, is_silent
 from observatorio.watch.targets.state import TargetState as Receptor
+from observatorio.watch.targets.state import Thresholds
 
 START = 1_795_000_000_000_000
 DEFAULT = Thresholds(Settings().alert_failures, Settings().alert_successes)
@@ -120,13 +114,6 @@ def test_a_receptor_that_fails_for_good_is_found_after_the_threshold():
 )
 def test_a_reminder_is_due_only_while_it_is_down_and_the_interval_has_passed(status, said, now, interval, due):
     assert is_reminder_due(Receptor(status=status, said=said), now, interval) is due
-
-
-@pytest.mark.parametrize(
-    ("text", "said", "sure"), [("u", 0, False), ("Auu", 0, False), ("uuu", 0, True), ("uxu", 0, True), ("u", 7, True)]
-)
-def test_a_state_that_began_with_the_first_answer_is_told_once_as_many_say_so(text, said, sure):
-    assert is_confirmed_down(Receptor(Status.UNAVAILABLE, said=said), answers(text), 3) is sure
 
 
 def test_a_state_begins_with_an_answer_however_long_before_it_was_asked_for():

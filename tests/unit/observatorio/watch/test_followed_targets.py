@@ -14,9 +14,9 @@ from comun.checks import Check
 from comun.config.schedules import Cron, parse_cron
 from comun.config.settings import Settings
 from comun.messages import Status
+from observatorio.probes.named_targets import NamedTargets
 from observatorio.watch import targets_file
 from observatorio.watch.targets_file import FollowedTargets
-from receptor_de_callcenter.named_targets import NamedTargets
 
 
 def describe(*names):

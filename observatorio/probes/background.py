@@ -9,30 +9,19 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
-from comun.causes import Cause
-from comun.checks import Check, Reading, add_reading, make_failed
+from comun.checks import Check, Reading, with_answer
 from comun.config.receptor_model import TIMEOUTS
 from comun.errors import StoreUnavailable
 from comun.ids import get_key
-from comun.messages import Status
 from comun.store.probe_leases import ProbeLeases
 from comun.store.retry import Loop, sleep_safely
-from observatorio.probes.failures import Failure
+from observatorio.probes.failures import Failure, Unanswered
 from observatorio.probes.probe_queue import ProbeQueue
-from receptor_de_callcenter.registered import Unanswered
 
 RENEWAL = 1.0  # seconds between renewals of the leases
 PAUSE = 0.05  # seconds after each message, so that a busy receptor sends few, large ones
 DRAIN = 5.0  # maximum seconds that a graceful shutdown waits for running probes
 ROOM = 1_000  # checks of the call center that one process holds; more wait in the broker
-_AVAILABLE = Status.AVAILABLE
-
-
-def with_answer(check: Check, cause: Cause | None) -> Check:
-    """Return the check as available, or as unavailable because of `cause`."""
-    if cause is None:
-        return Check(check.id, _AVAILABLE, check.trail)
-    return make_failed(check.id, check.trail, cause)
 
 
 class Background:
@@ -104,7 +93,7 @@ class Background:
         cause = failure.cause if failure else None
         answer = with_answer(check, cause)
         if get_key(check.id):  # only named targets keep a reading
-            answer = add_reading(answer, reading)
+            answer = answer._replace(reading=reading)
         self._answers.append(answer)
         self._answered()
         self._sender.wake()

@@ -10,22 +10,22 @@ from collections.abc import Iterable, Sequence
 import redis
 
 from comun.causes import Cause, Code
-from comun.checks import Check
+from comun.checks import Check, with_answer
 from comun.config.receptor_model import Component, Model
 from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Target, Targets
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.ids import get_key
+from comun.simulation import simulate_response
 from comun.store.retry import retry_with_backoff
 from comun.store.target_calls import TargetCalls
-from observatorio.probes import Probe, build_probe
+from observatorio.probes import build_probe
+from observatorio.probes.base import Probe
 from observatorio.probes.cause_log import CauseLog
 from observatorio.probes.failures import Failure
 from observatorio.probes.probe_queue import ProbeQueue
-from receptor_de_callcenter.availability import simulate_response
-from receptor_de_callcenter.background import with_answer
-from receptor_de_callcenter.simulated_probe import SimulatedProbe, simulated_cause
+from observatorio.probes.simulated import SimulatedProbe
 
 log = logging.getLogger(__name__)
 SHARE_AFTER = 2.0  # seconds of waiting for a probe after which a target's checks share one
@@ -109,8 +109,8 @@ class NamedTargets:
             elif key in self._errors:
                 answers.append(self._log_and_answer(check, self._errors[key]))
             elif isinstance(target.probe, Model):
-                status = simulate_response(target.probe, check.id, time.time(), self._since).status
-                answers.append(self._log_and_answer(check, simulated_cause(status)))
+                response = simulate_response(target.probe, check.id, time.time(), self._since)
+                answers.append(self._log_and_answer(check, response.cause))
             else:
                 jobs.append((check, target))
         if jobs:

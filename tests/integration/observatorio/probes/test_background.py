@@ -14,9 +14,9 @@ from comun.messaging.code_watch import CodeWatch
 from comun.store.outbox import Outbox
 from comun.store.probe_leases import ProbeLeases
 from comun.store.role_errors import read_errors
-from observatorio.probes import FunctionProbe
+from observatorio.probes.background import Background
+from observatorio.probes.function import FunctionProbe
 from observatorio.probes.probe_queue import ProbeQueue
-from receptor_de_callcenter.background import Background
 from receptor_de_callcenter.registered import RegisteredFunction
 from tests.support.waiting import wait_until
 

@@ -1,8 +1,4 @@
-"""Deterministic models of the receptor's availability, which map a check's id and the time to an answer.
-
-Users edit this file, or keep the copy of an earlier release. `comun/aliases.txt` gives such a copy the names that it
-lacks, and the imports from `draws` keep the names that their edits use.
-"""
+"""The simulated models of RECEPTOR_MODEL and of named targets, which map a check's id and the time to a response."""
 
 import math
 import random
@@ -10,64 +6,33 @@ from bisect import bisect_right
 from collections.abc import Callable
 from functools import lru_cache
 from statistics import NormalDist
-from typing import NamedTuple, overload
+from typing import NamedTuple
 
+from comun.causes import SIMULATED, Cause, Code
 from comun.config.receptor_model import Latency, Model
-from comun.messages import Status
-from receptor_de_callcenter.draws import Decide, count_draws, draw_number
-from receptor_de_callcenter.draws import draw_bits as _draw_bits
-from receptor_de_callcenter.draws import hash_id as _hash_id
-from receptor_de_callcenter.draws import scale_to_unit as _scale_to_unit
+from comun.draws import draw_number
 
-__all__ = [
-    "AnswerModel",
-    "Behaviour",
-    "bernoulli",
-    "count_draws",
-    "draw_number",
-    "is_up",
-    "latency_quantile",
-    "simulate_response",
-]
-
+Decide = Callable[[str, float, int], object]  # a check's id, the availability and the seed → a bool or a Status
+MALFORMED = Cause(Code.PROTOCOL, "malformed")  # the simulated option of that name
 _DAY = 86_400.0  # seconds
 _NORMAL = NormalDist()
 
 
-AnswerModel = Callable[[str], Status]  # the answer for a check's id
+class SimulatedResponse(NamedTuple):
+    """A model's response to one check."""
 
-
-@overload
-def bernoulli(availability: float, seed: int) -> AnswerModel: ...
-@overload
-def bernoulli(availability: float, seed: int, check_id: str) -> Status: ...
-def bernoulli(availability: float, seed: int, check_id: str | None = None) -> Status | AnswerModel:
-    """Return AVAILABLE with probability `availability` (0 to 1) for an id, or without one, that function of the id.
-
-    The same arguments always give the same answer. An edit here changes each draw of the call center, the simulated
-    named targets and the examples. To change only the call center, edit `is_available` in `tasks.py`.
-    """
-    if check_id is None:
-        return lambda later_id: bernoulli(availability, seed, later_id)
-    first_number = _scale_to_unit(_hash_id(seed, check_id))
-    return Status.AVAILABLE if first_number < availability else Status.UNAVAILABLE
-
-
-def decide_by_bernoulli(check_id: str, availability: float, seed: int) -> Status:
-    """Return the answer of `bernoulli`, as a `Decide`."""
-    return bernoulli(availability, seed, check_id)
-
-
-class Behaviour(NamedTuple):
-    """A simulated receptor's response to one check."""
-
-    status: Status | None  # None: a malformed answer
+    cause: Cause | None  # why it is unavailable; None if it is available
     seconds: float  # the delay before the answer; infinite if it hangs
 
 
+def toss_coin(check_id: str, availability: float, seed: int) -> bool:
+    """Decide a named target's answer. The call center has its own copy for users to edit: `is_available`."""
+    return draw_number(check_id, seed) < availability
+
+
 def simulate_response(
-    model: Model, check_id: str, now: float, since: float, is_available: Decide = decide_by_bernoulli
-) -> Behaviour:
+    model: Model, check_id: str, now: float, since: float, is_available: Decide = toss_coin
+) -> SimulatedResponse:
     """Return the simulated response to a check at `now`. `since` is when the model was set; both are epoch seconds.
 
     A task that asks again draws everything again, except an outage, which depends only on the time.
@@ -78,13 +43,14 @@ def simulate_response(
         up = is_up(model, now)
     else:
         up = not any(start <= now - since < end for start, end in model.down)
-    is_malformed = _draw_bits(model.seed, check_id, b"malformed") < int(model.malformed * 2**64)
-    answer = Status.AVAILABLE if up else Status.UNAVAILABLE
-    status = None if is_malformed else answer
-    if _draw_bits(model.seed, check_id, b"hang") < int(model.hang * 2**64):
-        return Behaviour(status, math.inf)
-    chance = _draw_bits(model.seed, check_id, b"latency") / 2**64
-    return Behaviour(status, latency_quantile(model.latency, chance))
+
+    cause = None if up else SIMULATED
+    if draw_number(check_id, model.seed, b"malformed") < model.malformed:
+        cause = MALFORMED
+    if draw_number(check_id, model.seed, b"hang") < model.hang:
+        return SimulatedResponse(cause, math.inf)
+    chance = draw_number(check_id, model.seed, b"latency")
+    return SimulatedResponse(cause, latency_quantile(model.latency, chance))
 
 
 def is_up(model: Model, now: float) -> bool:

@@ -18,9 +18,7 @@ from observatorio.probes import build_probe
 from observatorio.probes.failures import Failure
 from observatorio.probes.probe_queue import ProbeQueue
 from observatorio.probes.queue_once import CheckOutcome, check_queues_once
-from receptor_de_callcenter.simulated_probe import SimulatedProbe
-
-__all__ = ["CheckOutcome", "check_once"]
+from observatorio.probes.simulated import SimulatedProbe
 
 _BROKERS_AT_ONCE = 16
 
