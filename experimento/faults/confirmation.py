@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 from comun.config.durations import spoken
 from comun.errors import SuiteError
-from comun.http.client import HttpError, fetch
-from comun.http.errors import describe
+from comun.http.client import fetch
+from comun.http.errors import HttpError, describe
 from comun.i18n.language import _
 from experimento.processes.waiting import wait_until
 from experimento.system.commands import run_fault_command

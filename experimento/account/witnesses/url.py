@@ -45,7 +45,8 @@ def make_url_witness(
     used_forms = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
 
     def fetch(ids: Collection[str]) -> "dict[str, Response]":
-        from comun.http.client import HttpError, fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
+        from comun.http.client import fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
+        from comun.http.errors import HttpError  # noqa: PLC0415
 
         urls = [url.replace("{id}", quote(request, safe="")) for request in ids]
         try:
