@@ -6,6 +6,7 @@ library, because it reports missing dependencies.
 
 import gettext
 import os
+import struct
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -168,19 +169,27 @@ def N_(text: str) -> str:
 
 def load_page_translations(language: str) -> "dict[str, str | list[str]]":
     """Return the translations for the pages' scripts. A plural entry is a list of its forms."""
-    path = LOCALE / language / "LC_MESSAGES" / f"{PAGES}.mo"
-    if not path.exists():  # the source language has no catalogue
-        return {}
-    from babel.messages import mofile  # noqa: PLC0415 only a page needs it
-
-    with path.open("rb") as source:
-        messages = [message for message in mofile.read_mo(source) if message.id and message.string]
     return {
-        message.id if isinstance(message.id, str) else message.id[0]: (
-            message.string if isinstance(message.string, str) else list(message.string or ())
-        )
-        for message in messages
+        originals[0]: translations if len(originals) > 1 else translations[0]
+        for originals, translations in read_catalogue(PAGES, language)
     }
+
+
+def read_catalogue(domain: str, language: str) -> "Iterator[tuple[list[str], list[str]]]":
+    """Yield the plural forms of each source text, and those of its translation. `gettext` cannot list them."""
+    path = LOCALE / language / "LC_MESSAGES" / f"{domain}.mo"
+    if not path.exists():  # the source language has no catalogue
+        return
+    content = path.read_bytes()
+    order = "<" if content.startswith(b"\xde\x12") else ">"
+    total, originals, translations = struct.unpack_from(f"{order}3I", content, 8)
+
+    def read_forms(table: int, index: int) -> "list[str]":
+        length, start = struct.unpack_from(f"{order}2I", content, table + 8 * index)
+        return content[start : start + length].decode().split("\0")
+
+    for index in range(1, total):  # the first entry is the header
+        yield read_forms(originals, index), read_forms(translations, index)
 
 
 @lru_cache(maxsize=None)  # noqa: UP033 Python 3.8 has no cache

@@ -10,6 +10,7 @@ import pytest
 from babel.messages import Catalog, mofile
 
 from comun.config.settings import ROOT
+from comun.i18n.language import read_catalogue
 from comun.installation import MODULE_COMMAND
 from experimento.__main__ import COMMANDS
 from tools.catalogues import KINDS, OURS, Kind, found, is_translated, kept
@@ -77,6 +78,13 @@ def test_the_compiled_catalogue_matches_its_source(kind: Kind) -> None:
     with kind.path.with_suffix(".mo").open("rb") as source:
         compiled = mofile.read_mo(source)
     assert texts(compiled) == texts(kept(kind)), "make catalogues"
+
+
+def test_a_catalogue_is_listed_as_babel_lists_it(kind: Kind) -> None:
+    with kind.path.with_suffix(".mo").open("rb") as source:
+        pairs = [(message.id, message.string) for message in mofile.read_mo(source) if message.id]
+    expected = [tuple([forms] if isinstance(forms, str) else list(forms) for forms in pair) for pair in pairs]
+    assert list(read_catalogue(kind.domain, kind.language)) == expected
 
 
 @pytest.fixture(scope="module")
