@@ -11,7 +11,7 @@ from string import Formatter
 from typing import NamedTuple
 
 from comun.i18n.figures import decimal, percent
-from comun.i18n.language import LANGUAGES, LOCALE, OURS, Message, current
+from comun.i18n.language import LANGUAGES, OURS, Message, current, read_catalogue
 
 _MIN_LETTERS = 6  # minimum letters in a template outside its placeholders; fewer could match foreign text
 MAX_MESSAGE_LENGTH = 2_000  # maximum characters in a message, which may quote a service's response
@@ -107,18 +107,11 @@ def _load_templates() -> tuple[_Template, ...]:
 
 def _iter_translations() -> Iterator[dict[str, str]]:
     """Yield each message, and each of its plural forms, as a mapping from language to template."""
-    from babel.messages import mofile  # noqa: PLC0415 `up` seldom needs it
-
     source_language, *others = LANGUAGES
     for language in others:
-        with (LOCALE / language / "LC_MESSAGES" / f"{OURS}.mo").open("rb") as source:
-            for message in mofile.read_mo(source):
-                texts = [[forms] if isinstance(forms, str) else forms for forms in (message.id, message.string)]
-                yield from (
-                    {source_language: original, language: translation}
-                    for original, translation in zip(*texts, strict=True)
-                    if original and translation
-                )
+        for originals, translations in read_catalogue(OURS, language):
+            for original, translation in zip(originals, translations, strict=True):
+                yield {source_language: original, language: translation}
 
 
 def _split_template(text: str) -> tuple[tuple[str, ...], tuple[str, ...]]:

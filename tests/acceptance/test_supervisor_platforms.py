@@ -31,7 +31,7 @@ multiprocessing.set_start_method("spawn")
 # The libraries are imported first: they would look for Windows' own extension modules.
 WINDOWS = """
 import asyncio, ctypes, functools, multiprocessing, os, runpy, shutil, signal, socket, subprocess, sys, uuid
-import aiohttp, babel.dates, click, numpy, psutil, pydantic, redis, requests, rich.console, scipy.special
+import aiohttp, click, numpy, psutil, pydantic, redis, requests, rich.console, scipy.special
 import fcntl, types
 def lock_file(descriptor, _mode, _size, flock=fcntl.flock, flags=fcntl.LOCK_EX | fcntl.LOCK_NB):
     flock(descriptor, flags)
