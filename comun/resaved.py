@@ -11,7 +11,7 @@ from io import SEEK_END, BytesIO
 from itertools import islice
 from typing import BinaryIO, cast
 
-from comun.inputs.text_reader import MIB, decode_line, detect_encoding, stream_lines
+from comun.inputs.text_reader import MIB, detect_encoding, finish_lines, make_decoder, stream_lines
 from comun.ledger_format import Committed, ends_a_line, has_check_lines
 
 CONVERSION_LIMIT = 256 * MIB  # largest file converted; a longer conversion could trigger a restart
@@ -66,12 +66,12 @@ def convert_to_utf8(file: BinaryIO, name: object, size: int) -> Iterator[bytes]:
 
 def has_checks(file: BinaryIO, name: str) -> bool:
     """Tell whether a check's line is near either end of the file, in any encoding and with any line ending."""
-    codec, bom = detect_encoding(_read(file, 0, _HEAD))
     if has_check_lines(file, name):
         return True
-    for sample in _read_samples(file, bom, file.seek(0, SEEK_END)):
-        data = sample if codec == "utf-8" else sample.decode(codec, "replace").encode()
-        if has_check_lines(BytesIO("\n".join(map(decode_line, data.splitlines())).encode()), name):
+    head = _read(file, 0, _HEAD)
+    for sample in _read_samples(file, 0, file.seek(0, SEEK_END)):
+        lines = finish_lines(make_decoder(head).decode(sample)).encode().splitlines()
+        if has_check_lines(BytesIO(b"\n".join(lines)), name):
             return True
     return False
 

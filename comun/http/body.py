@@ -7,6 +7,8 @@ import zlib
 from collections.abc import Mapping
 from contextlib import suppress
 
+from comun.inputs.text_reader import detect_encoding
+
 BODY_LIMIT = 4 << 20  # bytes, as received and after decompression
 SHORT_BODY = 65_536  # bytes that any working service delivers at once
 _USUAL_PAUSE = 1.0  # seconds without data that a lost packet can explain
@@ -14,13 +16,6 @@ _LIVE_TYPES = ("text/event-stream", "multipart/x-mixed-replace", "audio/", "vide
 _MAX_CODINGS = 4
 _MAX_MEMBERS = 1_000  # concatenated gzip streams
 _CHARSET = re.compile(r"""charset\s*=\s*["']?([\w.:-]{1,40})""", re.IGNORECASE | re.ASCII)
-_BOMS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16, whose BOM is a prefix of this one
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
 _NO_CHARSETS = ("idna", "punycode", "raw-unicode-escape", "unicode-escape")  # Python-specific codecs
 _MARKUP_CHARSET = re.compile(
     rb"""<!--.*?(?:-->|\Z)|<(?:meta\s[^<>]{0,200}?charset|\?xml\s[^<>]{0,200}?encoding)\s*=\s*["']?\s*([\w.:-]{1,40})""",
@@ -153,12 +148,13 @@ def to_utf8(body: bytes, content_type: str, *, is_partial: bool = False) -> byte
     Valid UTF-8 takes precedence over a declared charset, which is often just a server default. A body that
     `is_partial` may end within a character.
     """
-    codec = next((name for mark, name in _BOMS if body.startswith(mark)), None)
-    if codec is None:
-        if b"\0" not in body and b"\x1b" not in body and _is_utf8(body, is_partial):
-            return body
-        declared = _CHARSET.search(content_type)
-        codec = (_find_codec(declared[1]) if declared else None) or _sniff_codec(body, content_type.lower())
+    marked_codec, mark_length = detect_encoding(body)
+    if mark_length:
+        return body[mark_length:].decode(marked_codec, "replace").encode()
+    if b"\0" not in body and b"\x1b" not in body and _is_utf8(body, is_partial):
+        return body
+    declared = _CHARSET.search(content_type)
+    codec = (_find_codec(declared[1]) if declared else None) or _sniff_codec(body, content_type.lower())
     with suppress(LookupError, UnicodeError):
         return body.decode(codec, "replace").encode() if codec else body
     return body

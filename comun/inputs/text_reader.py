@@ -1,7 +1,8 @@
 """Read text in any common encoding and line ending, within size limits.
 
-A byte order mark selects UTF-8, UTF-16 or UTF-32. Without one, each line is decoded as UTF-8 if valid and otherwise as
-Windows-1252, so a log that two programs append to stays readable. docs/inputs.md lists the formats and limits.
+The first bytes show UTF-16 or UTF-32. In any other text, each line is decoded as UTF-8 if valid and otherwise as
+Windows-1252, so a log that two programs append to stays readable. docs/inputs.md lists the formats and limits, and
+decision 0001 says why no library guesses the encoding.
 """
 
 import codecs
@@ -26,20 +27,15 @@ GIB = 1 << 30
 DOCUMENT_LIMIT = 4 * MIB  # bytes of a file that is read whole: an experiment file, a services file, a secret
 LIST_LIMIT = 256 * MIB  # bytes of a list whose entries stay in memory: ids, replay times
 ENTRY_LIMIT = 5_000_000  # lines of such a list
-LINE_LIMIT = 16 * MIB  # characters of one line
+LINE_LIMIT = 16 * MIB  # bytes of one line; characters in UTF-16 and UTF-32
 
 _BLOCK = 1 << 16
 _SAMPLE = 256  # bytes examined to detect UTF-16 without a byte order mark
-_BOMS = (
-    (codecs.BOM_UTF8, "utf-8"),
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose BOM is a prefix of this one
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
+# The longer marks come first: that of UTF-16 is a prefix of that of UTF-32.
+_MARKS = {codec: "\ufeff".encode(codec) for codec in ("utf-32-le", "utf-32-be", "utf-8", "utf-16-le", "utf-16-be")}
+_APPENDED_UTF16 = re.compile(rb"[^\0]+\n(?:\xff\xfe)?[^\0]\0")  # PowerShell's `>>`, after a few lines of UTF-8
 # Windows reads the five bytes that cp1252 leaves undefined as Latin-1; Python's codec refuses them.
 _CP1252 = "".join(bytes([byte]).decode("cp1252", "ignore") or chr(byte) for byte in range(256))
-_NOT_UTF8 = re.compile("[\udc80-\udcff]")
 END_OF_FILE = "\x1a"  # `copy` on Windows appends it
 TYPOGRAPHIC_QUOTE = re.compile("[\u2018\u2019\u201a\u201c-\u201e\u00ab]")
 
@@ -78,15 +74,33 @@ def detect_encoding(head: bytes) -> tuple[str, int]:
 
     `utf-8` also stands for Windows-1252: see `decode_line`.
     """
-    for mark, codec in _BOMS:
+    for codec, mark in _MARKS.items():
         if head.startswith(mark):
             return codec, len(mark)
-    even = head[0:_SAMPLE:2]
-    odd = head[1:_SAMPLE:2]
-    for high, low, codec in ((odd, even, "utf-16-le"), (even, odd, "utf-16-be")):
-        if 2 * high.count(0) > len(high) and 8 * low.count(0) < len(low):
-            return codec, 0
+    if 0 in (sample := head[:_SAMPLE]) and not _APPENDED_UTF16.match(sample):
+        for high, low, codec in ((sample[1::2], sample[::2], "utf-16-le"), (sample[::2], sample[1::2], "utf-16-be")):
+            if 2 * high.count(0) > len(high) and 8 * low.count(0) < len(low):
+                return codec, 0
     return "utf-8", 0
+
+
+def make_decoder(head: bytes, errors: str = "replace") -> codecs.IncrementalDecoder:
+    """Return a decoder for the pieces of a text that starts with `head`. Its lines then go to `finish_lines`."""
+    codec, _mark_length = detect_encoding(head)
+    if codec == "utf-8":  # each line has its own encoding, so keep the bytes until it is complete
+        return codecs.getincrementaldecoder("ascii")("surrogateescape")
+    return codecs.getincrementaldecoder(codec)(errors)
+
+
+def finish_lines(lines: str) -> str:
+    """Return the text of lines from `make_decoder`, without the byte order marks of a file or of joined files."""
+    if lines.isascii():
+        return lines
+    data = lines.encode(errors="surrogateescape").removeprefix(codecs.BOM_UTF8).replace(b"\n" + codecs.BOM_UTF8, b"\n")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return "\n".join(map(decode_line, data.split(b"\n")))
 
 
 def decode_line(line: bytes) -> str:
@@ -146,31 +160,30 @@ def _read_line_blocks(stream: IO[bytes], name: object, limit: int | None, *, all
     for text in _decode_chunks(stream, name, limit):
         if not allow_nul and (nul := text.find("\0")) >= 0:
             cause = _("no es texto: la línea {line} contiene un byte nulo", line=number + text.count("\n", 0, nul))
-            raise UnreadableText(name, cause)
+            raise UnreadableText(name, cause + _("; si es UTF-16, entero o en parte, guárdelo como UTF-8"))
         if length + len(text.partition("\n")[0]) > LINE_LIMIT:
             cause = _("la línea {line} supera el límite de {size}", line=number, size=_format_size(LINE_LIMIT))
             raise TooLarge(name, cause)
         whole, ending, rest = text.rpartition("\n")
         if ending:
-            yield _repair_encoding("".join([*pending, whole, ending]))
+            yield finish_lines("".join([*pending, whole, ending]))
             pending = []
             length = 0
             number += text.count("\n")
         pending.append(rest)
         length += len(rest)
-    if last := _repair_encoding("".join(pending).removesuffix(END_OF_FILE)):
+    if last := finish_lines("".join(pending).removesuffix(END_OF_FILE)):
         yield last
 
 
 def _decode_chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator[str]:
-    """Yield the text in pieces of any length; bytes that are not UTF-8 become lone surrogates."""
+    """Yield the text in pieces of any length, as `make_decoder` gives it."""
     chunks = _read_chunks(stream, name, limit)
     head = b""
     while len(head) < _SAMPLE and (chunk := next(chunks, b"")):
         head += chunk
     codec, mark = detect_encoding(head)
-    characters = codecs.getincrementaldecoder(codec)("surrogateescape" if codec == "utf-8" else "strict")
-    decoder = io.IncrementalNewlineDecoder(characters, translate=True)
+    decoder = io.IncrementalNewlineDecoder(make_decoder(head, "strict"), translate=True)
     try:
         yield decoder.decode(head[mark:])
         for chunk in chunks:
@@ -192,16 +205,6 @@ def _read_chunks(stream: IO[bytes], name: object, limit: int | None) -> Iterator
         if limit is not None and max(known_size, total) > limit:
             raise TooLarge(name, _("supera el límite de {size}", size=_format_size(limit)))
         yield chunk
-
-
-def _repair_encoding(text: str) -> str:
-    """Decode non-UTF-8 lines as Windows-1252, and drop the byte order marks that joining files leaves."""
-    if text.isascii():
-        return text
-    text = text.removeprefix("\ufeff").replace("\n\ufeff", "\n")
-    if not _NOT_UTF8.search(text):
-        return text
-    return "\n".join(map(decode_line, text.encode(errors="surrogateescape").split(b"\n")))
 
 
 def _format_size(limit: int) -> str:

@@ -3,7 +3,6 @@
 They are in a `.env` or `.flaskenv`, have a misspelt name, or are set in the terminal of the test.
 """
 
-from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields
@@ -73,7 +72,7 @@ def _read_valid_lines(path: Path) -> dict[str, str]:
         with path.open("rb") as stream:
             content = text_reader.read_bounded(stream, path, text_reader.DOCUMENT_LIMIT)
         # PowerShell 5 appends UTF-16 to any file. Without its mark and its null bytes, that reads as Windows-1252.
-        text = text_reader.decode(content.removeprefix(BOM_UTF16_LE).removeprefix(BOM_UTF16_BE).replace(b"\0", b""))
+        text = text_reader.decode(content[text_reader.detect_encoding(content)[1] :].replace(b"\0", b""))
     except (OSError, ConfigurationError):
         return {}
     values: dict[str, str] = {}

@@ -9,7 +9,7 @@ from typing import BinaryIO
 
 from comun import files
 from comun.i18n.language import _
-from comun.inputs.text_reader import MIB, decode_line, detect_encoding
+from comun.inputs.text_reader import MIB, finish_lines, make_decoder
 from comun.secrets import mask
 from comun.shell import end_command, start_command
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
@@ -56,7 +56,6 @@ class LogDecoder:
         self._unfed = b""
         self._rest = ""
         self._decoder: codecs.IncrementalDecoder | None = None
-        self._is_narrow = True
         self._returned = ""  # the unfinished line, if it has been returned
 
     def feed(self, data: bytes) -> list[str]:
@@ -69,10 +68,7 @@ class LogDecoder:
             self._unfed += data
             if not self._unfed or (len(self._head + self._unfed) < 4 and not is_idle and not data.endswith(b"\n")):
                 return []  # too short to show a byte order mark
-            codec = detect_encoding(self._head or self._unfed)[0]
-            self._is_narrow = codec == "utf-8"
-            # Latin-1 keeps the bytes, so that each line can choose between UTF-8 and Windows-1252.
-            self._decoder = codecs.getincrementaldecoder("latin-1" if self._is_narrow else codec)("replace")
+            self._decoder = make_decoder(self._head or self._unfed)
             data = self._unfed
         *lines, rest = _ENDING.split(self._rest + self._decoder.decode(data))
         self._rest = rest.lstrip("\0")[:_LONGEST]
@@ -83,9 +79,7 @@ class LogDecoder:
         if ends_unfinished:
             lines.append(self._rest)
             self._returned = self._rest
-        if self._is_narrow:
-            lines = [decode_line(line.encode("latin-1")) for line in lines]
-        lines = [_NOISE.sub("", line)[:_LONGEST] for line in lines]
+        lines = [_NOISE.sub("", finish_lines(line))[:_LONGEST] for line in lines]
         if ends_unfinished:
             lines[-1] = UnfinishedLine(lines[-1])
         return [line for line in lines if line.strip()]

@@ -120,6 +120,24 @@ def test_cp1252_is_found_in_the_middle_of_a_large_file(ledger: Ledger, tmp_path:
     assert text in (tmp_path / LOGS).read_text(encoding="utf-8")
 
 
+@pytest.mark.parametrize(
+    ("added", "expected"),
+    [
+        ("dejó\r\n".encode("cp1252"), "dejó\n".encode()),
+        ("dejó\r\n".encode("utf-16-le") * 9, None),  # PowerShell's `>>`
+        ("año de campañ".encode()[:-1] + b"\n", None),  # a cut character
+    ],
+)
+def test_a_log_in_two_encodings_is_converted_by_line_or_left_alone(
+    ledger: Ledger, tmp_path: Path, added: bytes, expected: bytes | None
+) -> None:
+    start = "otra campaña\n".encode()
+    (tmp_path / LOGS).write_bytes(start + added)
+    receive(ledger, 1)
+    assert (tmp_path / LOGS).read_bytes().startswith(start + (expected or added))
+    assert findings(tmp_path) == {}
+
+
 @pytest.mark.parametrize("form", ["crlf", "powershell", "cp1252"])
 def test_a_file_from_before_the_first_start_is_continued_in_one_encoding(
     ledger: Ledger, tmp_path: Path, form: str

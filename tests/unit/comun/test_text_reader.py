@@ -78,11 +78,32 @@ def test_arbitrary_bytes_are_text_or_a_refusal(seed):
         ("a\n".encode("utf-16") + "b\n".encode("utf-16"), ["a", "b"]),
         ("ñ\n".encode() + "ñ€\n".encode("cp1252"), ["ñ", "ñ€"]),  # two programs append to one file
         (b"a\r\n\x1a", ["a"]),
+        ("un".encode("utf-16-le"), ["un"]),  # in the other byte order, it is valid Chinese
+        ("dejó\r\n".encode("cp1252"), ["dejó"]),  # also valid UTF-16
+        ("*k*·*T*".encode(), ["*k*·*T*"]),  # also valid Windows-1252
+        ("“CAFÉ”".encode("cp1252"), ["“CAFÉ”"]),  # its last two bytes are valid UTF-8
+        ("✓ listo\n".encode("utf-16-le"), ["✓ listo"]),  # no mark, and no null byte in its first character
+        (("x" * 126 + "🙂").encode("utf-16"), ["x" * 126 + "🙂"]),  # the examined bytes end within a character
+        ("🙂 listo".encode("utf-16"), ["🙂 listo"]),
+        ("ñ".encode("utf-8-sig") + "\nñ".encode("cp1252"), ["ñ", "ñ"]),
+        ("año\ncampañ".encode()[:-1], ["año", "campaÃ"]),  # a cut character spoils no other line
     ],
 )
 def test_lines_of_a_file(tmp_path, data, lines):
     (path := tmp_path / "list.txt").write_bytes(data)
     assert list(read_lines(path)) == lines
+
+
+@pytest.mark.parametrize("codec", ENCODINGS)
+def test_a_late_first_accent_is_read(codec):
+    text = "Disponible\n" * 20_000 + "campaña\n"
+    assert decode(ENCODINGS[codec] + text.encode(codec)) == text
+
+
+@pytest.mark.parametrize("hole", [2, 7, 4_096])
+def test_a_log_that_starts_with_a_hole_is_not_taken_for_utf16(hole):
+    data = bytes(hole) + "réplica caída\n".encode()
+    assert list(stream_lines(io.BytesIO(data), "log", allow_nul=True)) == ["\0" * hole + "réplica caída"]
 
 
 def test_a_link_is_followed(tmp_path):
@@ -96,6 +117,7 @@ def test_a_link_is_followed(tmp_path):
     [
         (gzip.compress(b"a\n", mtime=0), "la línea 1 contiene un byte nulo"),
         (b"a" * 400 + b"\n" + "b\n".encode("utf-16-le"), "la línea 2 contiene un byte nulo"),
+        (b"a1\n" + "b2\r\n".encode("utf-16-le") * 9, "la línea 2 .* guárdelo como UTF-8"),  # PowerShell's `>>`
         ("abc".encode("utf-16")[:-1], "empieza como UTF-16, pero está cortado"),
     ],
 )

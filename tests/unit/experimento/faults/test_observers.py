@@ -54,6 +54,13 @@ def test_lines_that_arrive_byte_by_byte_are_read_in_any_encoding(path, log, enco
     assert seen == [ReportedState.DOWN, ReportedState.OTHER, ReportedState.UP]
 
 
+@pytest.mark.parametrize("encoding", ["cp1252", "utf-16-le"])  # the second is PowerShell's `>>`
+def test_lines_that_another_program_appends_are_read_in_its_encoding(path, log, encoding):
+    append(path, DOWN + UP)
+    append(path, (DOWN * 9).replace("\n", "\r\n"), encoding)
+    assert states(log) == [ReportedState.DOWN, ReportedState.UP, *[ReportedState.DOWN] * 9]
+
+
 def test_a_line_without_an_ending_is_read_once_when_it_stops_growing(path, log):
     append(path, DOWN.strip())
     assert [states(log) for _poll in range(3)] == [[], [ReportedState.DOWN], []]
