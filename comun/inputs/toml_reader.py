@@ -4,7 +4,7 @@ import re
 import tomllib
 from collections import Counter
 from collections.abc import Sequence
-from itertools import takewhile
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -109,22 +109,32 @@ def find_line(text: str, place: KeyPath) -> int:
     return line
 
 
+def split_tables(text: str) -> list[str]:
+    """Cut a text before each table's header and the comments directly above it. The first part has no header."""
+    lines = text.removesuffix("\n").split("\n")
+    starts = [0]
+    comments_start = 0  # the first of the comment lines directly above this line
+    is_in_array = False
+    for number, (line, bare) in enumerate(zip(lines, _mask_strings_and_comments(text).split("\n"), strict=False)):
+        if code := bare.strip():
+            if code.startswith("[") and not is_in_array:
+                starts.append(comments_start)
+            is_in_array = code.endswith(("[", ","))
+        if code or not line.strip():
+            comments_start = number + 1
+    return ["".join(f"{line}\n" for line in lines[start:end]) for start, end in pairwise([*starts, len(lines)])]
+
+
 def extract_tables(text: str, name: str) -> list[str]:
     """Return the text of each `[[name]]` table, with its comments and those directly above it."""
-    text = text.replace("\r\n", "\n")
-    lines = text.split("\n")
-    bare_lines = _mask_strings_and_comments(text).split("\n")
-    heads = [(number, head[1]) for number, line in enumerate(bare_lines) if (head := _HEAD.match(line))]
-    starts = []
-    for number, _name in heads:
-        above = takewhile(lambda line: line.lstrip().startswith("#"), reversed(lines[:number]))
-        starts.append(number - len(list(above)))
-    sections = zip(heads, starts, [*starts[1:], len(lines)], strict=False)
-    return ["\n".join(lines[start:end]).strip() for (_number, head), start, end in sections if head == name]
+    tables = split_tables(text.replace("\r\n", "\n"))
+    heads = (_HEAD.match(_mask_strings_and_comments(table)) for table in tables)
+    return [table.strip() for table, head in zip(tables, heads, strict=True) if head and head[1] == name]
 
 
 def _mask_strings_and_comments(text: str) -> str:
-    return _STRING_OR_COMMENT.sub(lambda match: "s" + "\n" * match[0].count("\n"), text)
+    """Drop the comments, and write `s` for each line of a string."""
+    return _STRING_OR_COMMENT.sub(lambda match: "" if match[0][0] == "#" else "s" + "\ns" * match[0].count("\n"), text)
 
 
 def _split_key(dotted: str) -> list[str]:

@@ -1,89 +1,70 @@
 """Change a few keys of a TOML text. Every other line stays, and a replaced one stays as a comment."""
 
+import re
 import tomllib
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from difflib import SequenceMatcher
+from typing import Any
 
-from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.inputs.toml_reader import split_tables
 from experimento.discovery.toml_text import format_comment, format_value
-
-
-@dataclass(slots=True)
-class _Statement:
-    """A table's header, a key with its value, or a line without either."""
-
-    text: str
-    path: tuple[str, ...] = ()  # from the top of the document; empty for a comment
-    is_header: bool = False
 
 
 class TomlEditor:
     """A valid TOML text."""
 
     def __init__(self, text: str) -> None:
-        self._statements = list(_split_statements(text))
+        # Each table is edited alone. In a whole document, tomlkit moves all `[[hop]]` tables up to the first.
+        self._parts = split_tables(text)
 
     @property
     def text(self) -> str:
-        return "".join(statement.text for statement in self._statements)
+        return "".join(self._parts)
 
     def comment_out(self, *path: str) -> None:
         """Turn a key, or all the tables of a name, into comments."""
-        for statement in self._statements:
-            if statement.path[: len(path)] == path:
-                statement.text = "\n".join(format_comment(statement.text)) + "\n"
-                statement.path = ()
+        import tomlkit  # noqa: PLC0415 only `init --vary` needs it
+
+        for index, part in enumerate(self._parts):
+            document = tomlkit.parse(part)
+            parent: Any = document
+            for name in path[:-1]:
+                parent = parent.get(name, {})
+            if path[-1] in parent:
+                del parent[path[-1]]
+                self._parts[index] = "".join(_keep_as_comments(part, document.as_string()))
 
     def set_key(self, table: str, key: str, value: object) -> None:
-        """Set a key of a table, or of the document if `table` is "". Raises ConfigurationError for an inline table."""
-        path = (table, key) if table else (key,)
-        line = f"{key} = {format_value(value)}\n"
-        self.comment_out(*path)
-        for index, statement in enumerate(self._statements):
-            if statement.path == (table,) and statement.is_header:
-                self._statements.insert(index + 1, _Statement(line, path))
+        """Set a key of a table, or of the document if `table` is ""."""
+        import tomlkit  # noqa: PLC0415 only `init --vary` needs it
+
+        self.comment_out(*filter(None, (table, key)))
+        for index, part in enumerate(self._parts):
+            document = tomlkit.parse(part)
+            parent = document.get(table) if table else document
+            is_subtable = index > 0 and isinstance(parent, tomlkit.items.Table) and parent.is_super_table()
+            if parent is not None and not is_subtable:  # `[put.form]` cannot take a key of `put`
+                parent[key] = tomlkit.value(format_value(value))
+                self._parts[index] = document.as_string()
                 return
-            if statement.path == (table,):
-                raise ConfigurationError(_("Añada esto a mano en «{table}»: {line}", table=table, line=line.strip()))
-        first = next((index for index, statement in enumerate(self._statements) if statement.path), 0)
-        self._statements.insert(first, _Statement(f"{table}.{line}" if table else line, path))
+        self._parts.append(f"\n[{table}]\n{key} = {format_value(value)}\n")
 
     def add_missing_tables(self, lines: Sequence[str]) -> None:
         """Append the tables of which the text has none, with their comments. Blank lines separate them."""
         existing = tomllib.loads(self.text).keys()
-        blocks: list[list[_Statement]] = [[]]
-        for statement in _split_statements("\n".join(lines)):
-            if statement.text.isspace():
-                blocks.append([])
-            blocks[-1].append(statement)
-        for block in blocks:
-            if existing.isdisjoint(statement.path[0] for statement in block if statement.path):
-                self._statements += block
+        blocks = [""]
+        for line in lines:
+            if not line:
+                blocks.append("")
+            blocks[-1] += f"{line}\n"
+        added = [block for block in blocks if existing.isdisjoint(tomllib.loads(block))]
+        self._parts = split_tables(self.text + "".join(added))
 
 
-def _split_statements(text: str) -> Iterator[_Statement]:
-    table: tuple[str, ...] = ()
-    pending = ""
-    for line in text.removesuffix("\n").split("\n"):
-        pending += line + "\n"
-        try:
-            document = tomllib.loads(pending)
-        except tomllib.TOMLDecodeError:
-            continue  # the value has more lines
-        if not document:
-            yield _Statement(pending)
-        elif pending.lstrip().startswith("["):
-            table = _get_path(document)
-            yield _Statement(pending, table, is_header=True)
-        else:
-            depth = pending.partition("=")[0].count(".") + 1
-            yield _Statement(pending, table + _get_path(document)[:depth])
-        pending = ""
-
-
-def _get_path(document: object) -> tuple[str, ...]:
-    if not isinstance(document, dict) or not document:
-        return ()
-    key = next(iter(document))
-    return key, *_get_path(document[key])
+def _keep_as_comments(before: str, after: str) -> Iterator[str]:
+    """Yield the lines of `after`, and as comments those that only `before` has."""
+    old, new = (re.findall(".*\n", text) for text in (before, after))
+    for change, old_start, old_end, new_start, new_end in SequenceMatcher(None, old, new, False).get_opcodes():
+        if change != "equal":
+            yield from (f"{line}\n" for line in format_comment("".join(old[old_start:old_end])))
+        yield from new[new_start:new_end]

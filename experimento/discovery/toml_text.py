@@ -1,10 +1,9 @@
 """Write TOML tables that are easy to read and edit."""
 
-import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from experimento.system.file.scaffold import format_toml_value
+from experimento.system.file.scaffold import format_toml_key, format_toml_value
 
 _WIDTH = 100  # characters from which a table gets one line per key
 
@@ -19,7 +18,7 @@ def format_table(head: str, keys: Mapping[str, Any], comments: Mapping[str, str]
         yield from format_comment(comments.get(key, ""))
         line = f"{key} = {format_value(entry)}"
         if isinstance(entry, dict) and len(line) > _WIDTH:
-            yield from (f"{key}.{_format_key(name)} = {format_value(inner)}" for name, inner in entry.items())
+            yield from (f"{key}.{format_toml_key(name)} = {format_value(inner)}" for name, inner in entry.items())
         else:
             yield line
 
@@ -29,18 +28,4 @@ def format_comment(text: str) -> Iterator[str]:
 
 
 def format_value(given: Any) -> str:
-    """Format a value. A text with quotes or backslashes is a literal string where that is possible."""
-    if isinstance(given, dict):
-        return f"{{ {', '.join(f'{_format_key(name)} = {format_value(inner)}' for name, inner in given.items())} }}"
-    if isinstance(given, list):
-        return f"[{', '.join(map(format_value, given))}]"
-    if isinstance(given, str) and re.search(r'["\\]', given) and given.replace("\n", "").isprintable():
-        if "'" not in given and "\n" not in given:
-            return f"'{given}'"
-        if "''" not in given and not given.endswith("'"):
-            return f"'''\n{given}'''"
-    return format_toml_value(given)
-
-
-def _format_key(name: str) -> str:
-    return name if re.fullmatch(r"[\w-]+", name, re.ASCII) else format_toml_value(name)
+    return format_toml_value(given, prefers_literal=True)

@@ -1,7 +1,9 @@
 """Generate a starter experiment file for `init`. Comments in the output mark the guessed values."""
 
-import json
+import re
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from comun.http.conditions import parse_json
@@ -94,14 +96,14 @@ def render_starter_file(
     env_file: str = "",
 ) -> str:
     """Return the text of the file. `broker` is written verbatim, so it may be a `${VARIABLE}`."""
-    app = [f"broker = {_format_string(broker)}"]
+    app = [f"broker = {format_toml_value(broker)}"]
     app += [f"transport_options = {format_toml_value(dict(transport_options))}"] if transport_options else []
     header = [
         _("# Este archivo lo escribió la orden «init». La orden «check» lo comprueba con una petición."),
-        f"name = {_format_string(name)}",
+        f"name = {format_toml_value(name)}",
     ]
     if env_file:
-        header.append(f"env_file = {_format_string(env_file)}")
+        header.append(f"env_file = {format_toml_value(env_file)}")
     return "\n".join([*header, *_iter_lines(url, app, operation, workers)]) + "\n"
 
 
@@ -111,10 +113,10 @@ def _iter_lines(
     yield from ("", "[put]")
     if operation is None:
         yield _("# Supuesto: la aplicación no describe su API (no tiene /openapi.json).")
-        yield f"url = {_format_string(url)}"
+        yield f"url = {format_toml_value(url)}"
     else:
-        yield f"method = {_format_string(operation.method)}"
-        yield f"url = {_format_string(url.rstrip('/') + operation.path)}"
+        yield f"method = {format_toml_value(operation.method)}"
+        yield f"url = {format_toml_value(url.rstrip('/') + operation.path)}"
         if operation.body is not None:
             yield _("# Supuesto: un cuerpo que su esquema admite.")
             yield f"body = {format_toml_value(operation.body)}"
@@ -122,7 +124,7 @@ def _iter_lines(
     if operation and operation.pointer:
         yield f"status = [{operation.status}]"
         yield _("# Supuesto, por el nombre: dónde está en la respuesta el id de la petición.")
-        yield f"id = {{ json = {_format_string(operation.pointer)} }}"
+        yield f"id = {{ json = {format_toml_value(operation.pointer)} }}"
     else:
         yield _("# Pendiente: indicar dónde está el id de la petición en la respuesta.")
         yield 'id = { json = "/id" }'
@@ -141,7 +143,7 @@ def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iter
     journals = next((worker.journals for worker in workers if worker.journals), "")
     yield ""
     if journals:
-        yield from ("[app]", *app, f"journals = {_format_string(journals)}", "errors = true", 'lost_work = "high"')
+        yield from ("[app]", *app, f"journals = {format_toml_value(journals)}", "errors = true", 'lost_work = "high"')
         if not any(worker.names_ids for worker in workers):
             yield _("# Si el id de la respuesta es el primer argumento de la primera tarea, todos sus procesos llevan")
             yield "# CELERY_ACCOUNTING_ID=0"
@@ -152,7 +154,7 @@ def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iter
         yield from (f"# {line}" for line in ("[app]", *app))
     for number, worker in enumerate(workers, 1):
         yield from ("", "[[process]]", f'name = "worker{number if number > 1 else ""}"')
-        yield f"{worker.key} = {_format_string(worker.value)}"
+        yield f"{worker.key} = {format_toml_value(worker.value)}"
         yield _('# Pendiente: el comando que lo reinicia tras un fallo, si no se reinicia solo: start = "…"')
 
 
@@ -170,20 +172,28 @@ def _is_word(value: object) -> bool:
     return isinstance(value, str) and value.isalpha() and len(value) <= _MAX_WORD
 
 
-def _format_string(text: str) -> str:
-    """Write a TOML string. TOML escapes as JSON does, but it also forbids DEL and has no lone surrogates."""
-    return json.dumps(text, ensure_ascii=False).replace("\x7f", "\\u007f").encode(errors="replace").decode()
+def format_toml_value(value: Any, *, prefers_literal: bool = False) -> str:
+    """Format a value as TOML. Nulls are omitted because TOML has none, and a lone surrogate becomes `?`.
 
+    With `prefers_literal`, a text with quotes or backslashes is a literal string where that is possible.
+    """
+    import tomlkit  # noqa: PLC0415 most commands write no TOML
 
-def format_toml_value(value: Any) -> str:
-    """Format a value as TOML. Nulls are omitted because TOML has none."""
-    if isinstance(value, dict):
-        parts = (
-            f"{_format_string(name)} = {format_toml_value(inner)}" for name, inner in value.items() if inner is not None
-        )
-        return f"{{ {', '.join(parts)} }}"
+    format_inner = partial(format_toml_value, prefers_literal=prefers_literal)
+    if isinstance(value, dict):  # `tomlkit` would write no spaces inside the braces
+        pairs = (f"{format_toml_key(key)} = {format_inner(inner)}" for key, inner in value.items() if inner is not None)
+        return f"{{ {', '.join(pairs)} }}"
     if isinstance(value, list):
-        return f"[{', '.join(format_toml_value(inner) for inner in value if inner is not None)}]"
-    if isinstance(value, str):
-        return _format_string(value)
-    return str(value) if isinstance(value, float) else json.dumps(value)  # TOML has `nan` and `inf`
+        return f"[{', '.join(format_inner(inner) for inner in value if inner is not None)}]"
+    item = tomlkit.item(value)
+    is_printable = isinstance(value, str) and value.replace("\n", "").isprintable()
+    if prefers_literal and is_printable and re.search(r'["\\]', value):
+        with suppress(ValueError):  # it has three apostrophes in a row
+            item = tomlkit.string(value, literal=True, multiline="'" in value or "\n" in value)
+    return str(item.as_string()).encode(errors="replace").decode()
+
+
+def format_toml_key(name: str) -> str:
+    import tomlkit  # noqa: PLC0415 most commands write no TOML
+
+    return tomlkit.key(name).as_string().encode(errors="replace").decode()

@@ -25,6 +25,30 @@ def test_setting_a_key_changes_nothing_else(text):
     assert all(line in editor.text for line in text.splitlines())
 
 
+def test_tables_and_their_comments_stay_in_their_places():
+    text = "[[hop]]\nargs = [\n[1]\n]\n\n# the request\n[put]\nvary = ['a'] # mine\nurl = 'u'\n\n# second\n[[hop]]\n"
+    editor = TomlEditor(text)
+    editor.set_key("put", "vary", ["b"])
+    assert editor.text == text.replace("vary", "# vary").replace("'u'\n", "'u'\nvary = [\"b\"]\n")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "request = { status = [200], id = { json = '/a' } }\n",
+        "request.status = [200]\nrequest.id.json = '/a'\n",
+        "[request]\nid.json = '/a'\nstatus = [200]\nid.text = 'b'\n",
+        "[request.id]\njson = '/a'\n[request]\nstatus = [200]\n",
+        "[request]\nstatus = [200]\n[request.id]\njson = '/a'\n",
+    ],
+)
+def test_a_key_is_replaced_however_it_is_spelt(text):
+    editor = TomlEditor(text)
+    editor.set_key("request", "id", {"header": "X-Id"})
+    assert tomllib.loads(editor.text) == {"request": {"status": [200], "id": {"header": "X-Id"}}}
+    assert all(line in editor.text for line in text.splitlines())
+
+
 def test_the_users_tables_win_over_new_ones():
     editor = TomlEditor("[load]\nrate = 1")
     editor.add_missing_tables(["", "[[hop]]", "", "[[hop]]", "", "# why", "[load]", "rate = 2"])
