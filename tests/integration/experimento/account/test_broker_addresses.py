@@ -212,7 +212,7 @@ def test_init_finds_workers_under_a_prefix_and_names_a_forgotten_one(server, tmp
         assert "bajo el prefijo «shop:»" in CliRunner().invoke(init.command, [*words, tmp_path / "a"]).output
         output = CliRunner().invoke(init.command, [*words, tmp_path / "b", "--prefix", "shop:"]).output
     assert "pip install" in output  # the worker keeps no journal
-    assert 'transport_options = { "global_keyprefix" = "shop:" }' in (tmp_path / "b").read_text()
+    assert 'transport_options = { global_keyprefix = "shop:" }' in (tmp_path / "b").read_text()
     assert len(read_system(tmp_path / "b", {}.get).tables.process) == 1
 
 
