@@ -4,38 +4,21 @@ import asyncio
 import re
 import string
 from collections.abc import Callable, Container, Mapping, Sequence
-from email.message import Message
 from http import HTTPStatus
-from http.cookiejar import CookieJar
-from io import BytesIO
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
-from urllib.request import Request
-from urllib.response import addinfourl
 
 import aiohttp
 from yarl import URL
 
 from comun.config import addresses
-from comun.config.settings import is_loopback
 from comun.errors import ConfigurationError
 from comun.http.body import BODY_LIMIT, CorruptBody, UnsupportedCoding, decompress, to_utf8
 from comun.http.connection import Connection, Destination
-from comun.http.errors import ClientLimit, HttpError, RedirectLimit
+from comun.http.cookies import CookieJar, add_cookies, is_local_host
+from comun.http.errors import HttpError, RedirectLimit
 from comun.i18n.language import _
 from comun.text import clean
-
-__all__ = [
-    "REDIRECTS",
-    "ClientLimit",
-    "HttpError",
-    "Response",
-    "fetch",
-    "fetch_all",
-    "join_url",
-    "parse_url",
-    "request",
-]
 
 REDIRECTS = (301, 302, 303, 307, 308)
 MOST_REDIRECTS = 20  # as in the Fetch standard
@@ -44,7 +27,6 @@ LOGIN_ADDRESS = re.compile(
     r"log[-_]?[io]n(?![a-z])|sign[-_]?[io]n|(?<![a-z])(?:o?auth[a-z]*|sso|saml|cas|sessions?|ingresar|acceso|entrar)(?![a-z])|sesion"
 )
 _PERMANENT = (301, 308)
-_DOTLESS_DOMAIN = re.compile(r";\s*domain=\.?[^.;]*(?=;|$)", re.IGNORECASE)
 
 
 class Response(NamedTuple):
@@ -188,7 +170,7 @@ async def request(
     if url.raw_user is not None:
         headers = _drop_headers(headers, "authorization")  # the credentials in the URL take its place
     response, raw = await connection.exchange(method, url, headers, body, wait)
-    cookies = _ChainCookies()
+    cookies = None  # they last for one chain of redirects: the requests of a load are independent of each other
     first_url = url
     diverted = ""
     visited = {(method, url, "")}
@@ -210,48 +192,18 @@ async def request(
             method = "GET"
             body = None
             headers = _drop_headers(headers, "content-type", "content-length")
-        cookies.update(url, response.headers.getall("Set-Cookie", ()))
+        cookies = cookies or CookieJar()
+        cookies.update(url, response.headers)
         cookie = cookies.format_header(target)
         if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
             break
         visited.add((method, target, cookie))
         url = target
-        next_headers = _add_cookies(headers if is_own else foreign_headers or {}, cookie)
+        next_headers = add_cookies(headers if is_own else foreign_headers or {}, cookie)
         response, raw = await connection.exchange(method, url, next_headers, body, wait)
     return _decode(response, raw, connection.limit, is_partial=connection.is_partial)._replace(
         diverted=diverted, url=url, is_redirected=len(visited) > 1
     )
-
-
-class _ChainCookies:
-    """The cookies of one chain of redirects: the requests of a load are independent of each other.
-
-    Values return as they came. aiohttp's jar would requote them, and drop those that RFC 6265 discourages.
-    """
-
-    def __init__(self) -> None:
-        self._jar: CookieJar | None = None  # made by the first cookie
-
-    def update(self, url: URL, set_cookies: Sequence[str]) -> None:
-        if set_cookies:
-            message = Message()
-            for value in set_cookies:
-                # The jar refuses a domain without a dot, such as `localhost`.
-                message["Set-Cookie"] = _DOTLESS_DOMAIN.sub("", value.encode(errors="replace").decode())
-            self._jar = CookieJar() if self._jar is None else self._jar
-            self._jar.extract_cookies(addinfourl(BytesIO(), message, ""), self._describe(url))  # type: ignore[arg-type]
-
-    def format_header(self, url: URL) -> str:
-        if self._jar is None:
-            return ""
-        self._jar.add_cookie_header(description := self._describe(url))
-        return description.get_header("Cookie", "")
-
-    @staticmethod
-    def _describe(url: URL) -> Request:
-        """Return a URL as the jar takes it. Like browsers, this treats the local machine as secure."""
-        scheme = "https" if _is_local(url.raw_host or "") else url.scheme
-        return Request(f"{scheme}://{url.host_subcomponent}{url.raw_path}")  # noqa: S310 it is never opened
 
 
 def _resolve_location(url: URL, location: str) -> URL:
@@ -281,28 +233,13 @@ def is_safe_redirect(url: URL, target: URL) -> bool:
     target_host = (target.raw_host or "").rstrip(".")
     if target.scheme not in ("http", "https") or not target_host:
         return False
-    if target_host == host or (_is_local(host) and _is_local(target_host)):
+    if target_host == host or (is_local_host(host) and is_local_host(target_host)):
         return True
-    return not (_is_local(target_host) or ":" in target_host or target_host.rpartition(".")[2][:1].isdigit())
-
-
-def _is_local(host: str) -> bool:
-    return is_loopback(host) or host.endswith(".localhost")
+    return not (is_local_host(target_host) or ":" in target_host or target_host.rpartition(".")[2][:1].isdigit())
 
 
 def _drop_headers(headers: Mapping[str, str], *names: str) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name.lower() not in names}
-
-
-def _add_cookies(headers: Mapping[str, str], cookie: str) -> Mapping[str, str]:
-    if not cookie:
-        return headers
-    renewed_names = {pair.partition("=")[0] for pair in cookie.split("; ")}
-    user_cookies = [
-        pair.strip() for name, value in headers.items() if name.lower() == "cookie" for pair in value.split(";")
-    ]
-    user_pairs = [pair for pair in user_cookies if pair and pair.partition("=")[0] not in renewed_names]
-    return {**_drop_headers(headers, "cookie"), "Cookie": "; ".join([*user_pairs, cookie])}
 
 
 def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_partial: bool) -> Response:

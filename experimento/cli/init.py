@@ -22,8 +22,9 @@ from comun.brokers.address import BrokerAddress, add_key_prefix
 from comun.brokers.connection import connect
 from comun.config.settings import Settings, variable
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.http.client import HttpError, fetch
+from comun.http.client import fetch
 from comun.http.conditions import parse_json
+from comun.http.errors import HttpError
 from comun.i18n.language import N_, _
 from comun.inputs import text_reader
 from comun.inputs.variables import VARIABLE

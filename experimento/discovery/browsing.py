@@ -11,7 +11,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.http.client import HttpError, Response
+from comun.http.client import Response
+from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.inputs.text_reader import DOCUMENT_LIMIT
 from comun.text import clean

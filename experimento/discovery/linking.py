@@ -9,13 +9,13 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from celery_accounting.secret_patterns import JWT
+from comun.http import cookies
 from comun.http.client import Response
 from comun.http.conditions import parse_json
 from comun.secrets import is_secret
 from experimento.discovery.call import Call, iter_json_leaves, mark_reference
 from experimento.discovery.vault import SCHEME
 from experimento.discovery.words import UNSET
-from experimento.system.request import cookies
 from experimento.system.request.request_values import RequestPart, RequestValue
 from experimento.system.request.session import parse_html_fields
 

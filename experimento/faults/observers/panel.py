@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from comun.http.client import HttpError
+from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import heartbeat

@@ -7,8 +7,9 @@ from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from comun.errors import ConfigurationError, SuiteError
-from comun.http.client import HttpError, Response, fetch
+from comun.http.client import Response, fetch
 from comun.http.conditions import MISSING, decode_text, json_matches, parse_json, value_at
+from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean

@@ -11,7 +11,7 @@ from rich.text import Text
 from comun import store
 from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import MalformedMessage, StoreUnavailable
-from comun.http.client import HttpError
+from comun.http.errors import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.ids import requested_at
@@ -126,7 +126,7 @@ def wait_for_delivery(
 
 
 class MonitorResults:
-    """The results of checks, read from `GET /status/<id>`, which every release has.
+    """The results of checks, read from `GET /status/<id>`.
 
     Its readers raise StoreUnavailable if the monitor stops giving them.
     """

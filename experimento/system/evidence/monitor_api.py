@@ -14,8 +14,9 @@ from urllib.parse import quote, urlsplit
 from comun.config.settings import Settings
 from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import ConfigurationError
-from comun.http.client import HttpError, Response, fetch, fetch_all
+from comun.http.client import Response, fetch, fetch_all
 from comun.http.conditions import parse_json
+from comun.http.errors import HttpError
 from comun.i18n.language import _, current
 from comun.ids import requested_at
 from comun.messages import PATH_HOPS, QUEUES, Role, Status

@@ -15,7 +15,7 @@ from comun.config.settings import Settings, is_configured
 from comun.config.targets import DEFAULT
 from comun.consumers import describe_problems
 from comun.errors import StoreUnavailable, SuiteError
-from comun.http.client import HttpError
+from comun.http.errors import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _, get_text
 from comun.ledger_format import LEDGER
@@ -329,7 +329,7 @@ class SuiteEvidence:
             return sorted(clean(name) for name, at in times.items() if is_simulated or at >= self.since)
         if is_simulated:
             return []
-        # The `tasks.py` of an earlier release does not report when it was replaced, but a fault leaves an event.
+        # A receptor that restarts forgets when it was replaced, but a fault leaves an event.
         _source, events = self.happened(round(self.since * 1e6), round(time.time() * 1e6))
         had_fault = any(event.kind is EventKind.INJECTED and event.name in _RECEPTOR_FAULTS for event in events)
         return [clean(receptor["model"])] if had_fault else []

@@ -28,7 +28,7 @@ class BuiltRequest(NamedTuple):
     """A request that is ready to send."""
 
     url: str
-    headers: dict[str, str]
+    headers: Mapping[str, str]
     body: str | bytes | None
 
 

@@ -16,23 +16,14 @@ from urllib.parse import unquote, urlsplit
 from yarl import URL
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.http.client import (
-    MOST_REDIRECTS,
-    REDIRECTS,
-    ClientLimit,
-    HttpError,
-    Response,
-    fetch_all,
-    join_url,
-    parse_url,
-    request,
-)
+from comun.http import cookies
+from comun.http.client import MOST_REDIRECTS, REDIRECTS, Response, fetch_all, join_url, parse_url, request
 from comun.http.connection import Connection, Destination
+from comun.http.errors import ClientLimit, HttpError
 from comun.i18n.language import _, get_text, joined
 from comun.secrets import mask, register
 from comun.text import clean
 from experimento.system.file.http_tables import Capture, HttpRequest, Setup
-from experimento.system.request import cookies
 from experimento.system.request.answers import Answer, extract_value, search_first_group
 from experimento.system.request.http_request import (
     BuiltRequest,
@@ -115,18 +106,11 @@ class Credentials:
         configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
         return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))
 
-    def with_cookies(self, headers: dict[str, str], url: str, given: Mapping[str, str]) -> dict[str, str]:
+    def with_cookies(self, headers: Mapping[str, str], url: str, given: Mapping[str, str]) -> Mapping[str, str]:
         """Merge the Cookie header, the `given` cookies and the jar's, in rising priority."""
-        received = self.jar.sent_to(parse_url(url)) if self.jar.by_name() else {}
-        if not given and not received:
-            return headers
-        added = {**given, **received}
-        parts = [
-            cookies.remove_cookies(get_header(headers, "cookie"), added),
-            *(f"{name}={text}" for name, text in added.items()),
-        ]
-        others = {name: value for name, value in headers.items() if name.lower() != "cookie"}
-        return {**others, "Cookie": "; ".join(filter(None, parts))}
+        if given:
+            headers = cookies.add_cookies(headers, "; ".join(f"{name}={text}" for name, text in given.items()))
+        return cookies.add_cookies(headers, self.jar.format_header(parse_url(url))) if self.jar else headers
 
 
 class Session:
@@ -202,8 +186,8 @@ class Session:
             token = {"Authorization": f"Bearer {table.token}"} if table.token else {}
             headers = {name: fill_placeholders(value, values) for name, value in {**token, **table.headers}.items()}
             configured_cookies = {name: fill_placeholders(value, values) for name, value in table.cookies.items()}
-            headers = credentials.with_cookies(headers, filled[0], configured_cookies)
-            return fetch_all(filled, headers=headers, timeout=timeout, at_once=at_once, verify=not table.insecure)
+            sent = credentials.with_cookies(headers, filled[0], configured_cookies)
+            return fetch_all(filled, headers=sent, timeout=timeout, at_once=at_once, verify=not table.insecure)
 
         responses: dict[int, Response] = {}
         waiting = list(range(len(urls)))
@@ -219,14 +203,6 @@ class Session:
             waiting = denied if asyncio.run(self.renew(credentials)) is not credentials else []
             is_fresh = True
         return [responses[index] for index in range(len(urls))]
-
-    def keep_secret(self, values: Iterable[str]) -> None:
-        """Mask these values in all of the process's output."""
-        register(*values)
-
-    def hide(self, text: str) -> str:
-        """Mask the credentials that a service has echoed in a text."""
-        return mask(text)
 
     async def _log_in(self) -> Credentials:
         credentials = Credentials()
@@ -309,7 +285,7 @@ async def send_with_redirects(
 
     Returns one response per redirect. A redirect to another origin is not followed.
     """
-    built = credentials.build(template, request_id)
+    built = Credentials(credentials.values).build(template, request_id)  # each hop gets its own cookies from the jar
     method = str(template.table.method)
     url = parse_url(built.url)
     headers = built.headers
@@ -318,7 +294,8 @@ async def send_with_redirects(
     responses: list[Response] = []
     try:
         while True:
-            response = await request(connection, method, url, headers, body=body, final=REDIRECTS)
+            hop_headers = cookies.add_cookies(headers, credentials.jar.format_header(url))
+            response = await request(connection, method, url, hop_headers, body=body, final=REDIRECTS)
             responses.append(response)
             credentials.jar.update(url, response.headers)
             target = _find_redirect_url(url, response) if response.status in follows else None
@@ -329,7 +306,6 @@ async def send_with_redirects(
                 body = None
                 headers = {name: value for name, value in headers.items() if name.lower() != "content-type"}
             url = target
-            headers = credentials.with_cookies(headers, str(target), {})
     finally:
         await connection.close()
 

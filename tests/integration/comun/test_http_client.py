@@ -16,7 +16,8 @@ import pytest
 from comun.errors import ConfigurationError
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT
-from comun.http.client import HttpError, fetch, fetch_all
+from comun.http.client import fetch, fetch_all
+from comun.http.errors import HttpError
 from experimento.runs.records import RequestOutcome
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel

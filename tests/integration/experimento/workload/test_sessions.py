@@ -232,3 +232,16 @@ def test_a_refused_request_does_not_take_the_task_of_another(condition, status, 
         record, _body = send_one_request(system(text), 60)
     assert record.outcome is RequestOutcome.REFUSED
     assert record.id is None
+
+
+def test_each_hop_of_a_login_gets_only_the_cookies_that_still_apply(tmp_path):
+    replies = {
+        "/form": response(b"", "Set-Cookie: guest=1", "Set-Cookie: nonce=2; Path=/login"),
+        "/login": response(b"", "Location: /home", "Set-Cookie: guest=; Max-Age=0", "Set-Cookie: user=3", status=302),
+        "/home": response(),
+    }
+    with answering(lambda request: replies[request.path]) as server:
+        root = f"http://127.0.0.1:{server.server_port}"
+        text = f"name = 'a'\n[[setup]]\nurl = '{root}/form'\n[[setup]]\nurl = '{root}/login'\n[put]\nurl = '{root}'"
+        parse_system(text, tmp_path / "a.toml", {}.get).session.open()
+    assert [request.headers["Cookie"] for request in server.received] == [None, "nonce=2; guest=1", "user=3"]

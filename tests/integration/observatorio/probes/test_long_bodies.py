@@ -17,7 +17,8 @@ from click.testing import CliRunner
 from comun.causes import Code, Obstacle
 from comun.checks import Reading
 from comun.http.body import BODY_LIMIT, BodyProgress
-from comun.http.client import HttpError, fetch
+from comun.http.client import fetch
+from comun.http.errors import HttpError
 from comun.messages import Status
 from experimento.cli import check
 from experimento.runs.records import RequestOutcome

@@ -1,8 +1,6 @@
 """The keys for forms, uploads, set-up steps and the env file, and the cookie jar."""
 
 import pytest
-from multidict import CIMultiDict
-from yarl import URL
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import use_language
@@ -10,7 +8,6 @@ from experimento.system.file import env_file
 from experimento.system.file.schema import Request
 from experimento.system.reading import parse_system
 from experimento.system.request.answers import Answer, read_answer
-from experimento.system.request.cookies import CookieJar
 
 PUT = "name = 'a'\n[put]\nurl = 'http://a/'\n"
 STEP = "[[setup]]\nurl = 'http://a/login'\n"
@@ -63,22 +60,6 @@ def test_a_bad_line_of_the_env_file_is_not_quoted(tmp_path):
         env_file.read(tmp_path / "a.env")
     with use_language("en"), pytest.raises(ConfigurationError, match=r"line 2: expected NAME=value$"):
         env_file.read(tmp_path / "a.env")
-
-
-def test_cookies_go_only_where_their_scope_allows():
-    jar, lines = (
-        CookieJar(),
-        ["host=1; Path=/", "wide=2; Domain=.shop.test; Path=/", "here=3", "safe=4; Secure; Path=/"],
-    )
-    lines += ["foreign=5; Domain=other.test", "gone=6; Path=/", "gone=; Path=/; Expires=Thu, 01 Jan 1970 00:00:00 GMT"]
-    jar.update(URL("https://shop.test/account/login"), CIMultiDict(("Set-Cookie", line) for line in lines))
-    for url, names in {
-        "https://shop.test/account/a": {"host", "wide", "here", "safe"},
-        "http://shop.test/accounts": {"host", "wide"},
-        "https://api.shop.test/": {"wide"},
-        "https://other.test/": set(),
-    }.items():
-        assert jar.sent_to(URL(url)).keys() == names
 
 
 @pytest.mark.parametrize(
