@@ -28,4 +28,5 @@ def format_comment(text: str) -> Iterator[str]:
 
 
 def format_value(given: Any) -> str:
+    """Format a value. A text with quotes or backslashes is a literal string where that is possible."""
     return format_toml_value(given, prefers_literal=True)

@@ -194,6 +194,7 @@ def format_toml_value(value: Any, *, prefers_literal: bool = False) -> str:
 
 
 def format_toml_key(name: str) -> str:
+    """Return a key, in quotes if TOML needs them."""
     import tomlkit  # noqa: PLC0415 most commands write no TOML
 
     return tomlkit.key(name).as_string().encode(errors="replace").decode()
