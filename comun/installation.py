@@ -4,12 +4,13 @@ Needs only the standard library and runs on old Pythons, because it is used befo
 """
 
 import os
+import re
 import shutil
 import sys
 from importlib.util import find_spec
 from pathlib import Path
 
-from comun.quoting import quote_argument, quote_program
+from comun.quoting import chain_commands, quote_argument, quote_program
 
 DISTRIBUTION = "experimento-de-disponibilidad"
 MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language` replaces it with the user's own
@@ -58,9 +59,26 @@ def install_command(*requirements: str) -> str:
     return f"{python} {shell_join('-m', 'pip', 'install', *requirements)}"
 
 
-def accounting_install_command() -> str:
-    """Return the shell command that installs `celery_accounting`, to be run in the application's environment."""
-    return shell_join("pip", "install", str(ROOT / "celery_accounting"))
+def accounting_install_command(python: str = "") -> str:
+    """Return the shell command that installs `celery_accounting` for an interpreter, whose environment may lack pip.
+
+    Without one, the command has to be run in the application's environment.
+    """
+    install = shell_join("pip", "install", str(ROOT / "celery_accounting"))
+    if not python:
+        return install
+    home = Path(python).parent.parent
+    program = quote_program(python)
+    with_pip = f"{program} -m {install}"
+    try:
+        configuration = (home / "pyvenv.cfg").read_bytes()
+    except OSError:
+        return with_pip
+    if any(home.glob("lib/*/site-packages/pip")) or any(home.glob("Lib/site-packages/pip")):
+        return with_pip
+    if re.search(rb"^uv *=", configuration, re.MULTILINE):
+        return f"uv {install} --python {shell_join(python)}"
+    return chain_commands(f"{program} -m ensurepip", with_pip)
 
 
 def shell_join(*words: str) -> str:

@@ -17,7 +17,7 @@ from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
-from comun.quoting import chain_commands, join_masked, quote_program, spell_export
+from comun.quoting import join_masked, spell_export
 from comun.text import clean
 from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser, RequestRefused, read_reason
@@ -361,22 +361,6 @@ def explain_missing_trace(observer: JournalObserver, status: int, *, may_be_dupl
     return f"{opening} {cause} {explain_enabling_journals([*observer.server[:1], *observer.nearby])}"
 
 
-def _spell_install_command(python: str) -> str:
-    """Return the command that installs the journal for an interpreter, whose virtual environment may lack pip."""
-    home = Path(python).parent.parent
-    program = quote_program(python)
-    with_pip = f"{program} -m {accounting_install_command()}"
-    try:
-        configuration = (home / "pyvenv.cfg").read_bytes()
-    except OSError:
-        return with_pip
-    if any(home.glob("lib/*/site-packages/pip")) or any(home.glob("Lib/site-packages/pip")):
-        return with_pip
-    if re.search(rb"^uv *=", configuration, re.MULTILINE):
-        return f"uv {accounting_install_command()} --python {shell_join(python)}"
-    return chain_commands(f"{program} -m ensurepip", with_pip)
-
-
 def explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
     """Return the exact lines that enable the journal in these processes."""
     pythons = {
@@ -385,7 +369,7 @@ def explain_enabling_journals(processes: Sequence[machine.LocalProcess]) -> str:
         for program in process.words[:1]
         if "python" in Path(program).name and os.sep in program
     }
-    installs = [_spell_install_command(python) for python in sorted(pythons)]
+    installs = [accounting_install_command(python) for python in sorted(pythons)]
     settings = {"CELERY_LOADER": _LOADER, "CELERY_ACCOUNTING_DIR": str(Path.cwd() / machine.JOURNALS)}
     exports = [spell_export(name, value) for name, value in settings.items()]
     lines = "".join(f"\n    {line}" for line in (*(installs or [accounting_install_command()]), *exports))
