@@ -10,7 +10,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from celery_accounting.masking import MASK
+from celery_accounting.secret_patterns import MASK
 from comun.brokers.connection import connect
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
