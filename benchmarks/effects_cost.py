@@ -82,7 +82,7 @@ def main(rounds: int, tasks: int) -> None:
 def one_round(folder: Path, variables: dict[str, str], tasks: int) -> list[float]:
     """Return the median seconds of the task's body, without and with the recording."""
     lease = folder / pause.LEASE
-    lease.write_text(f"{pause.COUNTERS_PREFIX}salt")
+    lease.write_text("salt")
     common = {
         "PYTHONPATH": str(ROOT),
         "CELERY_LOADER": "celery_accounting.loader:Loader",

@@ -15,23 +15,6 @@ contain sensitive data: set `CELERY_ACCOUNTING_EXCEPTIONS=type` to record only t
 By default a request's id is the one that Celery returns to the producer: the id of the last task. Override it with
 `request`, or set `CELERY_ACCOUNTING_ID` to an argument of the first task, by position (`0`) or name (`order_id`), or to
 `traceparent` for the OpenTelemetry trace id. Each task of a plain `group` is a separate request.
-
-The suite works with older agents. docs/accounting.md#agent-versions lists those that can mislead. The other versions
-added the following:
-
-- 1.4 records a worker's main settings. Before, the causes that depend on them stay undecided.
-- 1.6 records the other settings, and beat's publications. Before, `diagnose` cannot exit with 0.
-- 1.7 records publishers' settings, and effects. Before, there is no crash between effects or in the web server.
-- 1.8 injects errors, reads rows and recognises stray files. Before, repeats are guessed from the SQL.
-- 1.8.1 records that Celery found a killed task's result. Before, the journal does not show that task as done.
-- 1.9 runs `--overlaps`, `in_worker` and the supplementary errors. It records countdowns, so the proof need not wait for
-  a distant task. It records the command and variables that `setproctitle` erases. Before, `init` guesses a worker's
-  `start`, and the user writes the web server's.
-- 1.9.1 detects shutdown hooks. Before, no deploy is shared between tasks.
-- 1.9.2 expires Redis keys safely, and fails a task that schedules itself. Before, those results are undecided. It also
-  keeps an erased environment on Linux. Before, restarts work as on macOS.
-- 1.9.3 holds two copies of a task, and a view before its SQL statement. Before, those races may not be examined.
-- 1.9.4 sees a handler that hides its own error. Before, the finding names only the call that was made to fail.
 """
 
 from __future__ import annotations
@@ -42,6 +25,7 @@ from typing import Literal
 from celery_accounting.identity import request, request_id
 
 __all__ = ["install", "request", "request_id"]
+__version__ = "1.9.6"  # as in pyproject.toml
 
 
 def install(

@@ -44,11 +44,7 @@ def describe(consumer: Any) -> dict[str, Any]:
     return {
         "node": consumer.hostname,
         "can_pause": allows_pauses(),
-        "publishes_tasks": allows_pauses(),
         "records_effects": records_effects(),
-        "injects_errors": records_effects(),
-        "expires_keys": records_effects(),
-        "checks_ownership": records_effects(),
         "has_shutdown_hook": len(signals.worker_shutting_down.receivers) > 1,  # one is this package's
         "versions": {"celery": celery.__version__, "kombu": kombu.__version__, "python": platform.python_version()},
         "transport": transport,

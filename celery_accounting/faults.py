@@ -140,11 +140,11 @@ def read_json_lines(path: Path, parse: Callable[[Any], _Record], *, containing: 
     return records
 
 
-def read_clock(folder: Path, *, skips_stop_line: bool = False) -> list[ClockEvent]:
-    """Return the events of the current request. The suite hides them from the agents with a first line of `null`."""
+def read_clock(folder: Path) -> list[ClockEvent]:
+    """Return the events of the current request."""
     events = []
     for name in (CLOCK, CLOCK_LOG):
-        events += read_json_lines(folder / name, ClockEvent.parse, containing="[" if skips_stop_line else "")
+        events += read_json_lines(folder / name, ClockEvent.parse)
     return events
 
 

@@ -12,7 +12,8 @@ from typing import Any
 
 from celery_accounting import settings
 from celery_accounting.credentials import find_command_secrets, is_local_path, is_secret_variable
-from celery_accounting.masking import MASK, mask_message
+from celery_accounting.masking import mask_message
+from celery_accounting.secret_patterns import MASK
 
 _HARMLESS_NAME = re.compile(r"CELERY_(?:LOADER|ACCOUNTING_\w+)|(?:PYTHON|MAN|\w*LIBRARY_)?PATH|LANG|LC_\w+|TZ")
 _HOSTS = re.compile(r"(?:(?:\w+://)?(?:[\w.-]+|\[[\da-f:]+\]|::1?)(?::\d{1,5})?/?(?:,|\Z))+|unix://[\w./-]+")

@@ -28,16 +28,6 @@ from celery_accounting.secret_patterns import (
 )
 from celery_accounting.sql_errors import find_sql_values
 
-__all__ = [
-    "MASK",
-    "list_argument_secrets",
-    "list_secrets",
-    "mask_mail_addresses",
-    "mask_message",
-    "mask_values",
-    "without_secrets",
-]
-
 _MAX_ARGUMENTS = 2_000  # values searched for credentials, those nearest the top first
 _MAX_ARGUMENT_LENGTH = 4_096  # characters; a longer value cannot be quoted whole in the recorded text
 _MAX_SEARCHED_TEXT = 65_536  # characters of all the strings that are searched for credentials inside them

@@ -46,8 +46,6 @@ STORED = "stored"  # its result is stored, and the pool has not reported that to
 
 LEASE = "pause.lease"
 QUERIES = "pause.queries"  # while this file exists, queries are recorded so that a run can be paused before them
-ROWS_PREFIX = "rows-"  # begins the lease of a suite that can read observed rows. Release 1.4 cannot
-COUNTERS_PREFIX = "rows-3-"  # begins the lease of a suite that also reads version 3 of the effects
 NAMED_EFFECTS = "pause.named"
 LEASE_SECONDS = 5.0
 _POLL = 0.02  # seconds

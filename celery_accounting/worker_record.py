@@ -12,6 +12,7 @@ from pathlib import Path
 from time import monotonic, time
 from typing import Any
 
+from celery_accounting import __version__
 from celery_accounting.launch import describe_launch
 
 SUFFIX = ".worker.json"
@@ -32,7 +33,7 @@ class WorkerRecord:
         self._suffix = suffix
         self._path = folder / f"{host}.{process}{suffix}"
         self._content = {"version": VERSION, "host": host, "process": process, "started": time(), **settings}
-        self._content.update(describe_launch())
+        self._content.update(describe_launch(), agent_version=__version__)
         self._pid = os.getpid()
         self._connections: int | None = None
         self._checked_at = float("-inf")

@@ -18,7 +18,7 @@ from celery_accounting.effects.stamps import MAX_PARSED
 
 FAILURE = "failure"  # the name of the part that stands for all the places with a word such as `error`
 SETBACK = "setback"  # the same, for a weaker sign such as `bounced`
-REPORT = "report"  # of an HTTP call: empty unless it reports a failure. Agents before 1.9.4 leave it out
+REPORT = "report"  # of an HTTP call: empty unless it reports a failure. Some stored evidence lacks it
 BLANK = "blank"  # with a column's name, the part of an empty text or a zero
 
 _MAX_NODES = 128  # of a document, those nearest its top first

@@ -4,10 +4,10 @@ An operation is what a crash cannot divide: one mail, one HTTP call, or the comm
 writes. It has a start record and an end record, each one line of JSON. No record holds a value of the application.
 
 A line is a JSON array: the format's version, and then the fields of `Operation` in their order. Each `Effect` and each
-`RowChange` is an array of its own fields too. A proof gets the newest version that its suite can read:
+`RowChange` is an array of its own fields too.
 
-- Version 1 has the first 8 fields of an effect.
-- Version 2 has the first 15 fields of an effect, and the first 7 of a row change.
+- Version 1 has the first 8 fields of an effect. It is written outside a proof.
+- Version 2 has the first 15 fields of an effect, and the first 7 of a row change. Only stored files have it.
 - Version 3 has all the fields, but omits an empty `payment_word`. It also encloses each run in two records with the
   number RUN_BOUNDARY. The second repeats the run's first 32 writes to files, with the digests of their words. It adds
   ANY_READ if the task read any data.
@@ -22,14 +22,14 @@ from typing import Any, NamedTuple
 from celery_accounting.event import _StrEnum
 from celery_accounting.faults import ClockEvent, ClockEventKind, Fault
 
-VERSION = 3  # since celery_accounting 1.9
-_EFFECT_FIELDS = {1: 8, 2: 15, 3: 26}  # how many fields an effect has in each version
-_VERSION_2_ROW_FIELDS = 7
+VERSION = 3
+_BRIEF_VERSION = 1
+_BRIEF_FIELDS = 8  # of an effect
 SUFFIX = ".effects.jsonl"
 QUERY_PREFIX = "SELECT "  # precedes the table in the target of a query
 AFTER_UNLOCK = "AFTER COMMIT"  # the target of the statement after a commit that released row locks
 CALLBACK_RUN = "callback"  # the run of the handlers that a worker calls when a time limit expires
-WORKER_LOST_RUN = "worker_lost"  # the run of those that it calls when a pool process dies; since version 3
+WORKER_LOST_RUN = "worker_lost"  # the run of those that it calls when a pool process dies
 # The number of the two records that enclose a run and its signal receivers. The second repeats its writes to files,
 # now with their `parts`.
 RUN_BOUNDARY = 0
@@ -248,39 +248,25 @@ class Operation(NamedTuple):
         return self.is_read and self.effects[0].kind is EffectKind.SQL
 
 
-def compose(operation: Operation, *, version: int = 1) -> bytes:
-    """Encode a record as one line of JSON, with its newline. `version` is the newest that the suite can read.
+def compose(operation: Operation, *, is_brief: bool = False) -> bytes:
+    """Encode a record as one line of JSON, with its newline. A brief one lacks the fields that only a proof needs."""
 
-    Release 1.4 of the suite silently skips any version but 1, so that is the default without observed rows.
-    """
-    if version < 2 and any(
-        effect and effect.changes is not None for effect in (*operation.effects, operation.uncommitted)
-    ):
-        version = 2
-    effects = [_drop_newer_fields(effect, version) for effect in operation.effects]
-    uncommitted = operation.uncommitted and _drop_newer_fields(operation.uncommitted, version)
-    fields = operation._asdict() | {"effects": effects, "uncommitted": uncommitted}
-    return _encode_line([version, *fields.values()])
-
-
-def _drop_newer_fields(effect: Effect, version: int) -> Sequence[object]:
-    if version == VERSION:
+    def select_fields(effect: Effect) -> Sequence[object]:
+        if is_brief:
+            return effect[:_BRIEF_FIELDS]
         return effect if effect.payment_word else effect[:-1]  # the last field is optional
-    if effect.changes:
-        changes: Any = [change[:_VERSION_2_ROW_FIELDS] for change in effect.changes]
-        effect = effect._replace(changes=changes)
-    return effect[: _EFFECT_FIELDS[version]]
 
-
-def _encode_line(fields: Sequence[object]) -> bytes:
-    return _ENCODER.encode(fields).encode() + b"\n"
+    effects = [select_fields(effect) for effect in operation.effects]
+    uncommitted = operation.uncommitted and select_fields(operation.uncommitted)
+    fields = operation._asdict() | {"effects": effects, "uncommitted": uncommitted}
+    return _ENCODER.encode([_BRIEF_VERSION if is_brief else VERSION, *fields.values()]).encode() + b"\n"
 
 
 def parse(line: bytes) -> Operation:
     """Parse a record. Raises ValueError if it is damaged or has another version."""
     try:
         version, process, number, time, has_ended, effects, task, name, run, uncommitted = json.loads(line)
-        if version not in _EFFECT_FIELDS:
+        if version not in range(1, VERSION + 1):
             raise ValueError(version)
         known = len(Effect._fields)  # any further field is ignored
         return Operation(

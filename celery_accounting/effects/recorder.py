@@ -193,9 +193,8 @@ class Recorder:
         self._cached_digests = (version, digests)
         return digests
 
-    def read_version(self) -> int:
-        """Return the newest version of the records that the proof in progress can read; 1 outside a proof."""
-        return _choose_version(self.read_digests().lease)
+    def is_in_proof(self) -> bool:
+        return bool(self.read_digests())
 
     def read_fault(self) -> ActiveFault | None:
         """Return the fault that the suite is requesting."""
@@ -238,7 +237,7 @@ class Recorder:
 
     def note_boundary(self, run: Run, effects: Sequence[Effect] = (), *, has_ended: bool) -> None:
         """Record the start or the end of a run. The journal has its end before the application's receivers have run."""
-        if self.read_version() >= 3:
+        if self.is_in_proof():
             self.write(RUN_BOUNDARY, run, effects, has_ended=has_ended)
 
     def add_blind_spot(self, key: object, effect: Effect, is_open: Callable[[], bool] = lambda: True) -> None:
@@ -268,11 +267,10 @@ class Recorder:
         tally = marked_request.get()
         run_id = tally.token if tally and not run.task else run.id
         operation = Operation(self.process, number, now, has_ended, effects, run.task, run.name, run_id, uncommitted)
-        lease = self.read_digests().lease
-        version = _choose_version(lease)
-        if version > 1 or uncommitted:
-            self._record_sources(operation, lease)
-        line = compose(operation, version=version)
+        digests = self.read_digests()
+        if digests or uncommitted:
+            self._record_sources(operation, digests.lease)
+        line = compose(operation, is_brief=not digests)
         path = self._get_paths().effects
         try:
             if not has_ended and number % _SIZE_CHECK_INTERVAL == 1:
@@ -410,13 +408,6 @@ def trace_call() -> Trail:
 def make_unseen(kind: EffectKind, target: str, stack: tuple[str, ...] = ()) -> Effect:
     """Return an effect that says only that a driver, a connection or a process was used."""
     return Effect(kind, target, stack, Action.UNSURE)
-
-
-def _choose_version(lease: bytes) -> int:
-    """Return the newest version of the records that the suite which wrote a lease can read."""
-    if lease.startswith(pause.COUNTERS_PREFIX.encode()):
-        return 3
-    return 2 if lease.startswith(pause.ROWS_PREFIX.encode()) else 1
 
 
 def mark_unsure(effects: Sequence[Effect]) -> list[Effect]:

@@ -279,8 +279,7 @@ def format_versions(numbers: Mapping[str, str | None]) -> str:
     """Format versions by package name."""
     known = [f"{_NAMES.get(name, clean(name, 40))} {clean(number, 80)}" for name, number in numbers.items() if number]
     return ", ".join(known) or _(
-        "no se registraron los ajustes ni las versiones de los trabajadores (hace falta celery_accounting 1.4 o "
-        "posterior)"
+        "no se registraron los ajustes ni las versiones de los trabajadores (actualice celery_accounting)"
     )
 
 

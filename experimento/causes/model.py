@@ -305,9 +305,7 @@ UNDECIDED = Cause(
             "El testigo no tiene su efecto. Los diarios tienen tareas, pero no conocen ninguno de estos ids, ni "
             "siquiera los de las peticiones que terminaron."
         ),
-        "no_settings": N_(
-            "No se registraron los ajustes del trabajador: hace falta celery_accounting 1.4 o posterior."
-        ),
+        "no_settings": N_("No se registraron los ajustes del trabajador: actualice su celery_accounting."),
         "error": N_("El trabajador registró «{error}»."),
         "similar_errors": N_("Hay {n} textos de error que solo difieren en direcciones, ids o números."),
         "others_timeout": N_(

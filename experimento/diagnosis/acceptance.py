@@ -7,7 +7,7 @@ An exact table, as `accept` writes it, stands alone and covers only what it list
 settings and the harm that this causes. Without, it covers a harm in the code, or a doubt.
 
 The other tables of one task add up, unless they have `before` or `errors`. With `errors`, they also cover their harm
-after a supplementary error of any effect, which an older file could not list.
+after a supplementary error of any effect.
 """
 
 from collections import Counter, defaultdict

@@ -19,7 +19,6 @@ from experimento.account.evidence import BrokerDetails, QueueWait
 from experimento.account.waiting import examine_queues
 from experimento.causes.hold_time import find_longest_run, list_computed_delays
 from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
-from experimento.diagnosis.acceptance import apply_acceptances
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, Acceptance, DiagnosisReport
 from experimento.diagnosis.planning import plan_patch
 from experimento.diagnosis.risks import collect_settings, list_accepted_predictions, list_risks
@@ -69,19 +68,12 @@ def read_current_workers(system: System) -> list[Worker]:
     )
 
 
-def inspect_settings(
-    system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD, since: float = inf
-) -> DiagnosisReport:
-    """Return the diagnosis that the settings and the journals allow."""
-    report, _deployment = inspect_deployment(system, workers, long_hold=long_hold, since=since)
-    return apply_acceptances(report)
-
-
 def inspect_deployment(
     system: System, workers: Sequence[Worker], *, long_hold: float = LONG_HOLD, since: float = inf
 ) -> tuple[DiagnosisReport, Deployment]:
-    """Return that diagnosis, and the facts that it rests on. `long_hold` is as in `Expected`.
+    """Return the diagnosis that the settings and the journals allow, and the facts that it rests on.
 
+    `long_hold` is as in `Expected`.
     Effects recorded after the epoch time `since` are of the present code, even if a proof has ended their process.
     """
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
@@ -143,7 +135,6 @@ def inspect_deployment(
         names=collect_names(workers),
         registered_tasks=tuple(sorted({task for worker in workers for task in worker.own_tasks})),
         entry_point=identify_entry_point(system.tables.put) if system.tables.put else "",
-        has_unsafe_agent=any(worker.injects_errors and not worker.checks_ownership for worker in workers),
     )
     return add_risks(report, system, deployment), deployment
 

@@ -147,7 +147,7 @@ class DiagnosisReport:
     with_overlaps: bool = False
     registered_tasks: tuple[str, ...] = ()  # all that the workers have, apart from Celery's own
     entry_point: str = ""  # a checksum of the route, task or command of `[put]`; empty in earlier releases
-    has_unsafe_agent: bool = False  # a worker's agent is too old to remove keys from Redis safely
+    has_unsafe_agent: bool = False  # only in a stored diagnosis: its agent was too old to remove keys from Redis
     suite_version: str = ""  # of the suite whose rules judged it; empty in earlier releases
     stopped_processes: tuple[StoppedProcess, ...] = ()
     unreached_points: tuple[CrashPoint, ...] | None = None  # the planned trials without a row; None in earlier releases

@@ -72,7 +72,7 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
     coverage = Coverage(report)
     has_early_writes = any(fact.code == EARLY_WRITES for fact in report.unexamined)
     for table in report.acceptances:
-        if has_early_writes and table.kind == "only_reads":  # earlier releases asked for that table
+        if has_early_writes and table.kind == "only_reads":  # a stored file may have it for such a request
             continue
         if table.is_known and not table.risk:
             facts = _check_table(table, report, coverage, seen)

@@ -16,7 +16,7 @@ from comun.formats import check_version
 from comun.inputs.text_reader import TooLarge, UnreadableText, read_text, refuse_if_out_of_memory
 from comun.process_start import read_start_time
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
-from experimento.journal.workers import Beat, Launch, Publisher, Worker
+from experimento.journal.workers import AgentRecord, Beat, Launch, Publisher, Worker
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
@@ -47,7 +47,7 @@ class Liveness:
 def read_workers(folders: Iterable[Path], containers: Sequence[Container] = ()) -> list[Worker]:
     """Return every recorded life of a worker under these folders, oldest first. Raises NewerFormat or TooLarge.
 
-    Journals of celery_accounting 1.3 and older have no records. A damaged record counts as a missing one.
+    The oldest journals have no records. A damaged record counts as a missing one.
     """
     folders = tuple(folders)
     paths = find_record_files(folders, SUFFIX)
@@ -66,7 +66,7 @@ def list_beat_processes(folders: Iterable[Path]) -> frozenset[str]:
 
 
 def read_beats(folders: Iterable[Path]) -> list[Beat]:
-    """Return the beat processes that have published a task, which celery_accounting records from 1.6 on."""
+    """Return the beat processes that have published a task."""
     beats = {}
     for path in sorted(find_record_files(folders, beat_record.SUFFIX)):
         with suppress(*_DAMAGE):
@@ -77,7 +77,7 @@ def read_beats(folders: Iterable[Path]) -> list[Beat]:
 
 
 def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
-    """Return the processes that have published and are no workers, oldest first. They are recorded from 1.7 on."""
+    """Return the processes that have published and are no workers, oldest first."""
     folders = tuple(folders)
     publishers = {}
     liveness = Liveness(folders)
@@ -92,13 +92,25 @@ def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
 
 
 def read_launches(folders: Sequence[Path]) -> list[Launch]:
-    """Return how the workers and publishers that use `setproctitle` were started. That is recorded from 1.9 on."""
+    """Return how the workers and publishers that use `setproctitle` were started."""
     launches = []
     for suffix in (SUFFIX, publisher_record.SUFFIX):
         for path in find_record_files(folders, suffix):
             with suppress(*_DAMAGE):
                 launches.append(_get_validator(Launch).validate_python(_load(path)))
     return launches
+
+
+def read_agents(folders: Sequence[Path]) -> list[AgentRecord]:
+    """Return the agent of every recorded worker, publisher and beat process, whether or not that still runs."""
+    agents = []
+    for suffix in (SUFFIX, publisher_record.SUFFIX, beat_record.SUFFIX):
+        for path in find_record_files(folders, suffix):
+            with suppress(*_DAMAGE):
+                record = _load(path)
+                is_outdated = suffix == SUFFIX and record.keys().isdisjoint({"agent_version", "checks_ownership"})
+                agents.append(_get_validator(AgentRecord).validate_python({**record, "is_outdated": is_outdated}))
+    return agents
 
 
 def is_running(process: str) -> bool | None:

@@ -56,7 +56,6 @@ class Configuration:
     has_annotations: bool = False
     ignored: Mapping[Text, Text] = field(default_factory=dict)  # a name without effect → what it was meant to be
     ignored_timeout: Number | None = None  # a visibility timeout written under such a name
-    # Recorded from celery_accounting 1.7 on.
     is_django: bool = False
     sites: tuple[Site, ...] = ()  # the function that configures the object; several if the source does not tell which
     is_set_in_app_module: bool = False  # the top level of `app_module` configures the object last
@@ -95,14 +94,10 @@ class Worker:
     tasks: Mapping[Text, TaskSettings] = field(default_factory=dict)  # all registered tasks, Celery's own too
     is_alive: bool | None = None  # when the record was read; None: on another host or in another container
     stopping: Number | None = None  # when a signal told it to shut down
-    can_pause: bool | None = None  # None: its celery_accounting has no pauses, and does not record `stopping`
+    can_pause: bool | None = None  # None in an old record, which also lacks `stopping`
     records_effects: bool = False
-    injects_errors: bool = False  # false also for an agent before 1.8
-    expires_keys: bool = False  # since 1.9, which also fails reads and child processes, and expires time limits
-    checks_ownership: bool = False  # of a key before it removes it, and hurries no usual successor; since 1.9.2
-    publishes_tasks: bool = False  # for `[put] in_worker`; since 1.9
     intervals: Mapping[Text, Number | None] = field(default_factory=dict)  # of the tasks in `beat_schedule`, if known
-    # Recorded from celery_accounting 1.6 on. The defaults predict no risk, so check `configuration` first.
+    # An old record lacks the rest. The defaults predict no risk, so check `configuration` first.
     configuration: Configuration | None = None
     has_event_loop: bool | None = None
     restore_period: Number | None = None  # between two searches for overdue messages in Redis
@@ -116,7 +111,7 @@ class Worker:
     cancels_on_disconnection: bool = False  # `worker_cancel_long_running_tasks_on_connection_loss`
     has_prefetch_option: bool = False  # `--prefetch-multiplier` overrides the setting
     deduplicates: bool = False  # `worker_deduplicate_successful_tasks`
-    has_shutdown_hook: bool | None = None  # whether the application receives `worker_shutting_down`; since 1.9.1
+    has_shutdown_hook: bool = False  # the application receives `worker_shutting_down`
 
     @property
     def key(self) -> str:
@@ -325,3 +320,14 @@ class Launch:
     process: str
     command: tuple[str, ...]
     variables: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class AgentRecord:
+    """What the record of a worker, a publisher or beat says about its `celery_accounting`."""
+
+    host: Text
+    process: Text
+    started: Number = 0.0
+    agent_version: Text = ""  # empty up to 1.9.5
+    is_outdated: bool = False  # it has no version, and lacks something that 1.9.5 records

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import psutil
 
-from celery_accounting.masking import MASK
+from celery_accounting.secret_patterns import MASK
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.journal.workers import Launch

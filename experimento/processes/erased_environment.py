@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import psutil
 
-from celery_accounting.masking import MASK
+from celery_accounting.secret_patterns import MASK
 from celery_accounting.settings import PAUSES_VARIABLE
 from comun.errors import SuiteError
 from comun.i18n.language import _

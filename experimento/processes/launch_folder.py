@@ -43,7 +43,7 @@ def find_launch_folder(process: LocalProcess) -> Path | None:
 def explain_wrong_folder(start: str, folder: Path, running: LocalProcess) -> str:
     """Return why a `start` cannot run in the folder to which its process has moved; "" if it may work.
 
-    Earlier releases wrote `cd src && celery --workdir src …`. `folder` is that of the experiment file.
+    An example is `cd src && celery --workdir src …`. `folder` is that of the experiment file.
     """
     start_folder, start_words = _parse_start(start, folder)
     if not (running.cwd and _is_same(start_folder, running.cwd)):

@@ -57,7 +57,7 @@ def list_spared_matches(pattern: str) -> list[list[str]]:
 
 
 def starts_spared_process(process: Process) -> bool:
-    """Return whether `start` would only open a shell, or run the spared `wrapper` again. Release 1.4 wrote such."""
+    """Return whether `start` would only open a shell, or run the spared `wrapper` again."""
     words = _parse_last_command(process.start)
     call = parse_shell_call(words)
     if call and call.reads_input and not re.search(r"\|(?!\|)", process.start.replace("||", "")):

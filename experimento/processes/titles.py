@@ -13,7 +13,7 @@ from typing import NamedTuple
 import psutil
 
 from celery_accounting.launch import ENVIRONMENT_COPY, parse_environment
-from celery_accounting.masking import MASK
+from celery_accounting.secret_patterns import MASK
 from experimento.journal.workers import Launch
 from experimento.processes.command_line import is_needed_variable
 from experimento.processes.machine import DENIED, LocalProcess
@@ -101,14 +101,14 @@ def read_kept_environment(pids: Iterable[int]) -> dict[str, str]:
 
 def rebuild_command(pid: int, title: ProcessTitle) -> tuple[str, ...]:
     """Return a command that is equivalent to the worker's, or () if it cannot be deduced."""
-    python = _find_interpreter(pid)
+    python = find_interpreter(pid)
     # celery.platforms.strargv drops the first argument if the program's path contains "manage".
     if "worker" not in title.arguments or not python or "manage" in python:
         return ()
     return python, "-m", "celery", *title.arguments
 
 
-def _find_interpreter(pid: int) -> str:
+def find_interpreter(pid: int) -> str:
     """Return the Python of a process's virtual environment, or "".
 
     The process's executable is only the target of that link, so the search starts from a library that it has loaded.

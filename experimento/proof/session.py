@@ -7,7 +7,7 @@ from comun.i18n.language import _
 from experimento.causes.model import Fact
 from experimento.journal.loaded_files import runs_old_code
 from experimento.output.terminal import GrowingLine, echo
-from experimento.processes.instance import Instance
+from experimento.processes.agents import check_agents
 from experimento.processes.restarter import Restarter
 from experimento.processes.services import find_services, has_pauses_enabled
 from experimento.proof.controls import recheck_values, revise_damage
@@ -114,13 +114,13 @@ class ProofSession:
         self._enable_pauses()
         workers = self._follower.list_workers()
         self._restarter.check_workers()
-        outdated = [worker for worker in workers if not (worker.injects_errors and worker.expires_keys)]
-        if outdated and self._request.with_overlaps:
-            self._results.notes += [Fact.of("no_holds", node=worker.node) for worker in outdated]
+        check_agents(self._system)  # again, since a `start` command may have loaded another agent
+        incapable = [worker for worker in workers if not worker.records_effects]
+        if incapable and self._request.with_overlaps:
+            self._results.notes += [Fact.of("no_holds", node=worker.node) for worker in incapable]
             self._request = self._request._replace(with_overlaps=False)
             if not (self._request.with_crashes or self._request.with_errors):
                 return True
-        incapable = [worker for worker in workers if not worker.injects_errors]
         if incapable and self._request.with_errors:
             # Errors alone then leave no result, which a note makes inconclusive.
             facts = self._results.unexamined if self._request.with_crashes else self._results.notes
@@ -136,10 +136,8 @@ class ProofSession:
             self._record_plan(plan)
             return True
         with PauseControl(self._system.journals, workers) as control:
-            if workers and all(worker.records_effects for worker in workers):
+            if workers and not incapable:
                 plan = self._replan_with_effects(control)
-                if not all(worker.expires_keys for worker in workers):
-                    self._results.unexamined.append(Fact("no_expiry"))
             self._record_plan(plan)
             if self._results.points:
                 self._run_trials(control)
@@ -148,7 +146,7 @@ class ProofSession:
     def _enable_pauses(self) -> None:
         """Restart the processes that lack `CELERY_ACCOUNTING_PAUSES=1`, or all if their code has changed.
 
-        None is restarted if a worker that needs it has no `start` command, or too old an agent.
+        None is restarted if a worker that needs it has no `start` command.
         """
         # A trial's restart would load the edited code, whose effects would not match those of the baselines.
         is_outdated = runs_old_code(self._follower.list_workers(), self._system.journals)
@@ -157,7 +155,7 @@ class ProofSession:
             self._worker_start_seconds = max(self._worker_start_seconds, instance.measure_start())
             if (is_outdated and instance.process.start) or not all(worker.can_pause for worker in instance.workers):
                 instances.append(instance)
-        if not all(map(_can_enable_pauses, instances)):
+        if not all(instance.process.start for instance in instances):
             return
         services = [service for service in find_services(self._system) if service.process.start]
         instances += [service for service in services if is_outdated or not has_pauses_enabled(service)]
@@ -235,8 +233,3 @@ class ProofSession:
         self._results.start_failures = self._restarter.start_failures
         if changed := self._restarter.changed_settings:
             notes.append(Fact.of("restart_differs", settings=", ".join(sorted(changed))))
-
-
-def _can_enable_pauses(instance: Instance) -> bool:
-    """Return whether the suite can restart an instance, and its celery_accounting is recent enough to pause."""
-    return bool(instance.process.start) and all(worker.can_pause is not None for worker in instance.workers)

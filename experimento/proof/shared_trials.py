@@ -56,8 +56,8 @@ def plan_shared_deploys(
 
     Both tasks are brief, and have the same worker and settings.
     """
-    may_have_shutdown_hook = any(worker.has_shutdown_hook is not False for worker in workers)  # None is "unknown"
-    if may_have_shutdown_hook:  # it may close a connection that only one of the tasks uses
+    has_shutdown_hook = any(worker.has_shutdown_hook for worker in workers)
+    if has_shutdown_hook:  # it may close a connection that only one of the tasks uses
         return {}
 
     groups: dict[Hashable, dict[CrashPoint, _Exposure]] = defaultdict(dict)

@@ -108,7 +108,7 @@ class Bench:
         # What the wheel's file does, for an environment that was made without it.
         (folder / "sitecustomize.py").write_text(START)
         self.lease = self.journal / pause.LEASE
-        self.lease.write_text(pause.COUNTERS_PREFIX + uuid.uuid4().hex)
+        self.lease.write_text(uuid.uuid4().hex)
         stopped = threading.Event()
         threading.Thread(target=self._renew_lease, args=(stopped,), daemon=True).start()
         stack.callback(stopped.set)

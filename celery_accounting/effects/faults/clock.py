@@ -133,7 +133,7 @@ class WriteLog:
 def note_run_end(run: Run) -> None:
     """Record the keys of a run of the proof's request, and the wait that its retry skips."""
     active = RECORDER.read_fault()
-    if not (active and active.covers(run.task)) or RECORDER.read_version() < 3:  # an older suite keeps no clock
+    if not (active and active.covers(run.task)):
         return
     for event in run.expiring_keys:
         append_event(RECORDER.folder / CLOCK_LOG, event)
@@ -207,15 +207,14 @@ def _trace_own_state(key: ClockEvent, writes: Sequence[_Write]) -> tuple[int, li
     if not writes:
         return _NO_KEY, []
     creation, *later_writes = writes
-    owners = key.tasks or [creation.task]  # release 1.6 does not name the tasks
-    if creation.task not in owners:
+    if creation.task not in key.tasks:
         return _NO_KEY, []
     deadline = creation.new_deadline
     words = list(creation.words)
     for write in later_writes:
         if _is_renewed(deadline, write.old_deadline):
             return _NO_KEY, []
-        if write.task not in owners:
+        if write.task not in key.tasks:
             continue
         if write.time <= key.time:
             deadline = write.new_deadline

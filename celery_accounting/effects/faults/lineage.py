@@ -150,7 +150,7 @@ def _send_failure(send: Callable[..., Any], /, *args: Any, **signal: Any) -> Any
 
 def _log_failed_callback(task: Any, error: BaseException) -> None:
     active = RECORDER.read_fault()
-    if not (active and active.request.task == task.request.id and RECORDER.read_version() >= 3):
+    if not (active and active.request.task == task.request.id):
         return
     if where := locate_failed_callback(error, task.__module__):
         _log_exception(active, error, FaultEventKind.CALLBACK_RAISED)
@@ -159,7 +159,7 @@ def _log_failed_callback(task: Any, error: BaseException) -> None:
 
 def _trace_handlers(active: ActiveFault, run: Run) -> None:
     """Look for handlers that fail, except after a time limit: tracing would use up the moment that they have."""
-    if active.request.fault is not Fault.TIME_LIMIT and RECORDER.read_version() >= 3:
+    if active.request.fault is not Fault.TIME_LIMIT:
         ExceptionTracer(run, partial(guard, _log_hidden_failure, active)).start()
 
 
@@ -174,8 +174,7 @@ def _log_failure(task: Any) -> None:
     active = RECORDER.read_fault()
     if not (error and active and active.request.task == task.request.id):
         return
-    if RECORDER.read_version() >= 3:
-        _log_exception(active, error)
+    _log_exception(active, error)
     _log_failed_handler(active, locate_failed_handler(error, active.request.site))
 
 
@@ -185,7 +184,7 @@ def _log_unsent_retry(_info: Any, task: Any, *_args: Any, **_kwargs: Any) -> Non
     active = RECORDER.read_fault()
     if not (rejection and active and active.request.task == task.request.id) or active.request.is_permanent:
         return
-    if RECORDER.read_version() >= 3 and (error := find_publication_error(rejection)):
+    if error := find_publication_error(rejection):
         _log_exception(active, error)
         _log_failed_handler(active, locate_retry(rejection, active.request.site))
 

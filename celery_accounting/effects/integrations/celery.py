@@ -82,7 +82,7 @@ def _start_run(task: Any, task_id: str) -> None:
     if task.request.is_eager:
         return
     run = Run(str(task_id), task.name, get_package(type(task).__module__), _find_own_code(task))
-    if RECORDER.read_version() >= 3:
+    if RECORDER.is_in_proof():
         run.lookups = Lookups()
     RUNS.is_worker = True
     RUNS.running[run] = None

@@ -30,7 +30,7 @@ _CALL = "_accounting_call"  # the attribute of a connection that holds its curre
 def _start_call(method: Any, host: str, port: int | None, path: str, timeout: float | None) -> HttpCall | None:
     """Return a new call, or None if the request is not recorded."""
     method = decode_header(method).upper()
-    if method in READ_METHODS and RECORDER.read_version() == 1:
+    if method in READ_METHODS and not RECORDER.is_in_proof():
         return None
     caller = RECORDER.find_caller()
     if not caller:

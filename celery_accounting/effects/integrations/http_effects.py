@@ -90,9 +90,7 @@ class HttpCall:
         if not self._is_read:
             return Intent(preview, conclude)
         note_reads(EffectKind.HTTP, [self._target])
-        version = RECORDER.read_version()
-        is_wanted = version >= 3 or (version == 2 and preview.can_hang)
-        return Intent(preview._replace(action=Action.CACHE, is_read=version >= 3), conclude) if is_wanted else None
+        return Intent(preview._replace(action=Action.CACHE, is_read=True), conclude) if RECORDER.is_in_proof() else None
 
     @property
     def _content_type(self) -> str:

@@ -283,7 +283,7 @@ def _describe_commands(client: Any, commands: Sequence[Sequence[Any]], *, is_pip
         return None
     write_indexes = [index for index, name in enumerate(names) if name not in READS]
     effects = [describe_write(caller, names[index], commands[index][1:]) for index in write_indexes]
-    if RECORDER.read_version() >= 3:
+    if RECORDER.is_in_proof():
         _pending_writes.set([(commands[index], caller) for index in write_indexes[:_MAX_PENDING_WRITES]])
 
     def conclude(result: Any, error: BaseException | None) -> list[Effect]:

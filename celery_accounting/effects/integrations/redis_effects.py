@@ -201,7 +201,7 @@ def _is_best_effort(effect: Effect, name: str, key: Any, operands: Sequence[Any]
     That is so if the run looked the key up, and then sent or added something, or stores a mere flag such as `1`.
     """
     is_plain_set = name in ("SET", "SETEX", "PSETEX") and not _read_options(name, operands) & {"NX", "GET"}
-    if not (is_plain_set and operands and effect.action is Action.SET and RECORDER.read_version() >= 3):
+    if not (is_plain_set and operands and effect.action is Action.SET and RECORDER.is_in_proof()):
         return False
     run = current_run.get()
     if run and decode_word(key) in run.key_lookups:

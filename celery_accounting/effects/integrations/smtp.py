@@ -45,7 +45,7 @@ def watch(module: Any) -> None:
 
 def _describe_connection(*_args: Any, **_kwargs: Any) -> Intent | None:
     """Describe the opening of a connection, which is where a server that is down makes a mail fail."""
-    caller = RECORDER.find_caller() if RECORDER.read_version() >= 3 else None
+    caller = RECORDER.find_caller() if RECORDER.is_in_proof() else None
     return Intent(caller.make_effect(EffectKind.MAIL, "", Action.CACHE)._replace(is_read=True)) if caller else None
 
 

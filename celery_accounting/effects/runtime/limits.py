@@ -125,7 +125,7 @@ def _apply_task(apply: Callable[..., Any], pool: Any, /, *args: Any, **options: 
     active = guard(RECORDER.read_fault)
     request = getattr(options.get("timeout_callback"), "__self__", None)
     if not (active and request and active.request.fault is Fault.TIME_LIMIT):
-        if request and (guard(RECORDER.read_version) or 1) >= 3:
+        if request and guard(RECORDER.is_in_proof):
             options |= _record_handlers(request, WORKER_LOST_RUN, options)
         return apply(pool, *args, **options)
     options |= _record_handlers(request, CALLBACK_RUN, options)

@@ -102,8 +102,8 @@ def _describe_command(command: Any, faults: Sequence[Fault]) -> Intent | None:
 
 
 def _take_fault(injection: Injection) -> bool:
-    """Return whether a command has to be replaced. An older suite could not judge the result."""
-    if not (injection.site.startswith(EffectKind.PROCESS) and RECORDER.read_version() >= 3 and injection.take()):
+    """Return whether a command has to be replaced."""
+    if not (injection.site.startswith(EffectKind.PROCESS) and injection.take()):
         return False
     injection.true_outcome = (_FAILING_COMMAND, None)
     return True

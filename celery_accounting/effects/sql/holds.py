@@ -55,7 +55,7 @@ def describe_query(text: object, store: Hashable) -> Intent | None:
 def _find_recorded_run() -> Run | None:
     """Return the calling task's run, if the proof in progress has overlaps."""
     run = current_run.get()
-    if run and os.access(RECORDER.folder / pause.QUERIES, os.F_OK) and RECORDER.read_version() >= 3:
+    if run and os.access(RECORDER.folder / pause.QUERIES, os.F_OK) and RECORDER.is_in_proof():
         return run
     return None
 

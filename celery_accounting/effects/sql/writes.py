@@ -7,7 +7,7 @@ from typing import Any
 
 from celery_accounting.effects.lookups import note_change, note_reads
 from celery_accounting.effects.patching import call_watched
-from celery_accounting.effects.record import Action, Effect, EffectKind, Obstacle, RowChange
+from celery_accounting.effects.record import Effect, EffectKind, Obstacle, RowChange
 from celery_accounting.effects.recorder import (
     RECORDER,
     Caller,
@@ -25,7 +25,6 @@ from celery_accounting.effects.sql.rows.observation import Observation, RequestM
 from celery_accounting.effects.sql.rows.reader import Reader, UnreadableError
 from celery_accounting.effects.sql.rows.selection import GivenRow
 from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
-from celery_accounting.pause import ROWS_PREFIX
 
 UNKNOWN_ROWS = -1  # DB-API's `rowcount` when the driver cannot tell
 
@@ -65,7 +64,7 @@ class Write:
     def _run_observed(
         self, send: Callable[[], Any], make_reader: Callable[[], Reader], count_rows: Callable[[], int]
     ) -> Any:
-        if not _are_rows_wanted(self._caller) or not self.statement.tokens:
+        if not self._caller.digests or not self.statement.tokens:
             return send()
         if effect := guard(describe_write, self.statement, parameter_sets=(), caller=self._caller):
             RECORDER.pause_before_statement(effect)
@@ -100,10 +99,8 @@ class Write:
             note_change(effect, [table])
         if self._given_row:
             effect = describe_given_row(effect, self._given_row, self._caller.digests)
-        elif _are_rows_wanted(self._caller):
+        elif self._caller.digests:
             effect = effect._replace(changes=self._changes, unread=self._unread, growth=self._growth)
-        elif self._caller.digests and effect.action is Action.SET:  # an older suite would take it for harmless
-            return mark_unsure([effect])
         may_have_changed_nothing = rows < 0 and statement.may_skip and statement.name in self._unread
         return mark_unsure([effect]) if may_have_changed_nothing or not statement.tokens else [effect]
 
@@ -143,11 +140,6 @@ class Write:
             yield parameters
 
 
-def _are_rows_wanted(caller: Caller) -> bool:
-    """Return whether a proof is in progress whose suite can read observed rows."""
-    return caller.digests.lease.startswith(ROWS_PREFIX.encode())
-
-
 def _may_be_stream(parameter_sets: object) -> bool:
     """Return whether reading an iterable may use it up."""
     if isinstance(parameter_sets, Iterator):
@@ -177,7 +169,7 @@ def prepare_statement(
     caller = RECORDER.find_caller(store)
     if not caller:
         return statement, None
-    if statement.function and not _are_rows_wanted(caller):
+    if statement.function and not caller.digests:
         _record_unseen_function(statement)
         return statement, None
     return statement, Write(statement, parameters, caller, is_many=is_many)

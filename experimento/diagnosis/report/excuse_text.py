@@ -31,9 +31,7 @@ def build_key_changes(rows: Sequence[CrashRow], *, has_unsafe_agent: bool) -> li
     removed = {key.name: key for row in rows for key in row.expired_keys}
     kept = {key.name: key for row in rows for key in row.kept_keys}
     if has_unsafe_agent:
-        kept_title = _(
-            "Sin borrar, así que hay resultados sin decidir. Actualice celery_accounting a 1.9.2 o posterior"
-        )
+        kept_title = _("Sin borrar, así que hay resultados sin decidir. Actualice celery_accounting")
     else:
         kept_title = _("Sin borrar, así que hay resultados sin decidir. Pueden ser de otro cliente")
     groups = {_("Borradas antes de caducar. Las creó una petición de la prueba"): removed, kept_title: kept}

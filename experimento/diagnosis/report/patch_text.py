@@ -61,7 +61,7 @@ SENTENCES = {
     ),
     "in_unknown_spelling": N_(
         "No consta cómo escribe sus ajustes la aplicación. Esto solo vale si usa los nombres en minúsculas, sin "
-        "`namespace`; con celery_accounting 1.6 o posterior se obtiene el texto exacto:"
+        "`namespace`; con el celery_accounting actual se obtiene el texto exacto:"
     ),
     "in_task": N_("Ponga esto en el decorador o en la anotación de la tarea `{task}`:"),
     "in_redis": N_(
@@ -108,14 +108,13 @@ SENTENCES = {
     "shared_holds": N_("El tic siguiente en cada pausa de una tarea hija: con `--severity high`, comparten un ensayo."),
     "other_races": N_("Las carreras entre peticiones o tareas distintas, y las que dependen de la hora."),
     "no_injection": N_(
-        "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita celery_accounting "
-        "1.8 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su "
-        "`[[process]]`."
+        "No se han examinado los errores, porque {node} no puede hacer fallar sus efectos. Necesita "
+        "`CELERY_ACCOUNTING_PAUSES=1` o un `start` en su `[[process]]`, sin `CELERY_ACCOUNTING_EFFECTS=0`."
     ),
     "no_crashes": N_("Las caídas de los procesos. Añada `--prove`."),
     "unmarked_web": N_(
-        "Los errores del servidor web: `{name}` no reconoció la petición de la prueba. Hacen falta celery_accounting "
-        "1.8 o posterior, un framework que este conozca, un `[put]` por HTTP, y que ningún proxy quite la cabecera "
+        "Los errores del servidor web: `{name}` no reconoció la petición de la prueba. Hacen falta un framework "
+        "que celery_accounting conozca, un `[put]` por HTTP, y que ningún proxy quite la cabecera "
         "`X-Celery-Accounting-Fault`."
     ),
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
@@ -127,9 +126,9 @@ SENTENCES = {
         "Si una tarea periódica ({tasks}) recupera el trabajo perdido. Reduzca a segundos su intervalo y la "
         "antigüedad que espera."
     ),
-    "no_expiry": N_(
+    "no_expiry": N_(  # only in a stored diagnosis
         "Las claves que caducan durante una espera, los límites de tiempo, los cortes de conexión, y los errores de "
-        "las lecturas y de los procesos hijos. Necesitan celery_accounting 1.9 o posterior."
+        "las lecturas y de los procesos hijos. Necesitan el celery_accounting actual."
     ),
     **WEAK_BASELINES,
     "unread_repeat": N_(
@@ -143,23 +142,22 @@ SENTENCES = {
         "Arránquelo con `--concurrency 2` y un pool que no sea `solo`."
     ),
     "no_web_errors": N_(
-        "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`, y "
-        "celery_accounting 1.8 o posterior."
+        "Los errores del servidor web, que no registró ningún efecto. Necesita un `[[process]]` con su `start`."
     ),
     "no_effects": N_(
-        "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Hace falta "
-        "celery_accounting 1.7 o posterior, sin `CELERY_ACCOUNTING_EFFECTS=0`."
+        "Las caídas entre dos efectos, y las del servidor web: algún trabajador no registra sus efectos. Quite "
+        "`CELERY_ACCOUNTING_EFFECTS=0`."
     ),
     "no_rows": N_(
-        "Las filas que deja cada escritura: se han supuesto a partir del SQL. Para leerlas hace falta "
-        "celery_accounting 1.8 o posterior, y un aislamiento menor que `SERIALIZABLE`."
+        "Las filas que deja cada escritura: se han supuesto a partir del SQL. Para leerlas hace falta un aislamiento "
+        "menor que `SERIALIZABLE`."
     ),
     "no_web": N_(
         "Las caídas del servidor web, que no está en el archivo. Añada un `[[process]]` llamado `web`, con su `start`."
     ),
     "silent_web": N_(
-        "Las caídas del servidor web: {names} no registró ningún efecto de la petición. Necesita celery_accounting 1.7 "
-        "o posterior, el mismo `CELERY_ACCOUNTING_DIR`, y un `start` o `CELERY_ACCOUNTING_PAUSES=1`."
+        "Las caídas del servidor web: {names} no registró ningún efecto de la petición. Necesita celery_accounting, "
+        "el mismo `CELERY_ACCOUNTING_DIR`, y un `start` o `CELERY_ACCOUNTING_PAUSES=1`."
     ),
     "follows_crash": N_("La primera petición tras la caída «{point}», que salió mal cada vez: {why}"),
     "relay": N_("Las caídas del proceso que publica una tarea después de la respuesta, como el relay de un outbox."),

@@ -34,7 +34,7 @@ NOTES = {
     "persistence_unknown": N_("Redis no dice si tiene persistencia: hace falta permiso para INFO."),
     "old_record": N_(
         "Un trabajador no registra sus reintentos, sus opciones de transporte ni cómo escribe sus ajustes, así que no "
-        "se han examinado. Instale celery_accounting 1.6 o posterior y reinícielo."
+        "se han examinado. Actualice su celery_accounting y reinícielo."
     ),
     "unexplained_wait": SETTINGS["unexplained_wait"],
     "journals_unread": N_("No se pudieron leer los diarios, así que no se conocen los tiempos de las tareas: {why}"),
@@ -43,8 +43,8 @@ NOTES = {
     ),
     "no_pauses": N_(
         "{node} no admite pausas, así que se le ha matado bajo carga, en un momento que depende del azar. Para una "
-        "caída en cada paso, arránquelo con `CELERY_ACCOUNTING_PAUSES=1` y el celery_accounting de esta versión, o dé "
-        "a su `[[process]]` un `start` que herede el entorno."
+        "caída en cada paso, arránquelo con `CELERY_ACCOUNTING_PAUSES=1`, o dé a su `[[process]]` un `start` que "
+        "herede el entorno."
     ),
     "response_waits": N_(
         "La respuesta espera a sus tareas, así que no se pueden pausar: se ha matado bajo carga, en un momento que "
@@ -87,8 +87,8 @@ NOTES = {
     ),
     "no_injection": SENTENCES["no_injection"],
     "no_holds": N_(
-        "No se probaron los solapes: {node} necesita celery_accounting 1.9 o posterior, sin "
-        "`CELERY_ACCOUNTING_EFFECTS=0`, y `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su `[[process]]`."
+        "No se probaron los solapes: {node} necesita `CELERY_ACCOUNTING_PAUSES=1` o un `start` en su `[[process]]`, "
+        "sin `CELERY_ACCOUNTING_EFFECTS=0`."
     ),
     "one_slot": N_(
         "Un solape necesita dos tareas a la vez, y `{name}` solo ejecuta una. Arránquelo con `--concurrency 2` y un "

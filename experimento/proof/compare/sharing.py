@@ -388,7 +388,7 @@ def _divide_by_count(job: _Job, pattern: Pattern) -> list[_Claim]:
 
 
 def _is_relayed_blindly(effect: Effect) -> bool:
-    """Return whether a relay's effect is taken on trust: a publication, or a write that an older agent recorded."""
+    """Return whether a relay's effect is taken on trust: a publication, or a write whose rows were not read."""
     return effect.kind is EffectKind.PUBLISH or (effect.kind is EffectKind.SQL and effect.changes is None)
 
 

@@ -74,9 +74,6 @@ class ErrorInjector(Crasher):
             return bool(self._watcher.count_namesakes(idle))
 
     def _crash_with_retries(self, point: CrashPoint, crash_request: CrashRequest) -> Evidence:
-        if point.task in self._watcher.usual.postponed_tasks and self._control.has_unsafe_agent:
-            why = _("un celery_accounting anterior a 1.9.2 adelantaría la siguiente ejecución que programa esta tarea")
-            return Evidence(Crash(point), why=why)
         if self._is_linked_by_time(point) and self._has_steady_traffic:
             return Evidence(Crash(point), why=_(_OTHER_CLIENTS))
         return super()._crash_with_retries(point, crash_request)

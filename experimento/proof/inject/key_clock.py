@@ -9,17 +9,12 @@ from celery_accounting.faults import ClockEvent, ClockEventKind
 from experimento.journal.agent_files import write_for_agent
 from experimento.proof.model.row import ExpiredKey
 
-# Agents 1.9.0 and 1.9.1 would remove another client's key, also on their own log alone. They read no line of a
-# file after one that they cannot parse.
-_STOP_LINE = "null\n"
-
 
 class KeyClock:
-    """The clock files of the current request. Unless `may_remove`, no agent gets to read them."""
+    """The clock files of the current request."""
 
-    def __init__(self, folders: Mapping[Path, Path], *, may_remove: bool) -> None:
+    def __init__(self, folders: Mapping[Path, Path]) -> None:
         self._folders = folders  # each with a file that an agent wrote there
-        self._may_remove = may_remove
         self._earlier_expired: list[ExpiredKey] = []  # these two are from before the last `restart`
         self._earlier_kept: list[ExpiredKey] = []
 
@@ -55,15 +50,11 @@ class KeyClock:
         """Return the keys that a run may have found although they should have expired."""
         events: list[ClockEvent] = []
         for folder in self._folders:
-            if self._may_remove:
-                events += faults.read_json_lines(folder / faults.CLOCK_KEPT, ClockEvent.parse)
-            else:
-                events += faults.select_overdue_keys(faults.read_clock(folder, skips_stop_line=True)).values()
+            events += faults.read_json_lines(folder / faults.CLOCK_KEPT, ClockEvent.parse)
         return _add_keys(self._earlier_kept, events)
 
     def _write_file(self, name: str, events: Sequence[ClockEvent]) -> None:
-        text = "" if self._may_remove else _STOP_LINE
-        text += "\n".join(map(json.dumps, events))
+        text = "\n".join(map(json.dumps, events))
         for folder, agent_file in self._folders.items():
             if text:
                 write_for_agent(folder / name, text, agent_file)

@@ -26,6 +26,7 @@ from experimento.proof.inject.key_clock import KeyClock
 from experimento.proof.model.points import CrashPoint, NextEffect
 
 _RENEWAL = pause.LEASE_SECONDS / 10
+_SALT_PREFIX = "rows-3-"  # celery_accounting 1.9.5 records rows and version 3 of the effects only with this
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +50,8 @@ class PauseControl:
 
     def __init__(self, journals: Iterable[Path], workers: Sequence[Worker]) -> None:
         self._folders = _find_agent_folders(tuple(journals), workers)
-        # A worker that the file does not name may share these folders, and take a retry.
-        running = [*workers, *(worker for worker in read_workers(list(self._folders)) if worker.is_alive)]
-        self.has_unsafe_agent = any(worker.injects_errors and not worker.checks_ownership for worker in running)
-        self.clock = KeyClock(self._folders, may_remove=not self.has_unsafe_agent)
-        self._salt = pause.COUNTERS_PREFIX + secrets.token_hex(16)
+        self.clock = KeyClock(self._folders)
+        self._salt = _SALT_PREFIX + secrets.token_hex(16)
         self._earlier_tasks: set[str] = set()  # the ids of the tasks that have been paused before
         self._is_over = threading.Event()
         self._renewer = threading.Thread(target=self._renew_lease, daemon=True)

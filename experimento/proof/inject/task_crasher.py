@@ -95,7 +95,7 @@ class TaskHolder(Crasher):
 
     def _request_reservation_pause(self, point: CrashPoint) -> None:
         wanted = {"name": point.task, "attempt": point.attempt}
-        if point.call > 1:  # only when needed: with this key, an older celery_accounting pauses nothing
+        if point.call > 1:
             wanted["skip"] = point.call - 1
         self._control.request(pause.RESERVED, **wanted)
         if self._parks_copies(point):

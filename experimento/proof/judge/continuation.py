@@ -173,7 +173,7 @@ class Continuation:
         handling = self.analysis.handling
         if self._has_failed_again:  # the retry reached the failed call, so no key stopped it
             return False
-        # Since version 1.9 the agent notes `effect.key` and removes such a key itself. This rule is for older agents.
+        # The agent removes a key that has `effect.key`. Some stored evidence lacks that field.
         expiries = [effect.expiry for _owner, effect in handling.left if effect.expiry and not effect.key]
         if all(expiry > evidence.skipped_wait for expiry in expiries):
             return False

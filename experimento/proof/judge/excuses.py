@@ -574,7 +574,7 @@ def _adds_one_entry(effect: Effect, table: str) -> bool:
 
 
 def _adds_one(effect: Effect) -> bool:
-    """Return whether a write to Redis adds exactly one. An agent before 1.9 does not say, and is trusted."""
+    """Return whether a write to Redis adds exactly one. Stored evidence that does not say is trusted."""
     return effect.counts_from is None or CURRENT_VALUE in effect.counts_from
 
 

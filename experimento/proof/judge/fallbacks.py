@@ -1,7 +1,7 @@
 """Tell a record of failure from a fallback, in code that catches an error and then reports success.
 
 The agent records no values, so `rate = 1.0` and `code = 503` look alike. Only `[app] lost_work = "high"` turns that
-doubt into an undecided result. Files of release 1.6 lack the key, and keep their exit code.
+doubt into an undecided result.
 """
 
 from collections.abc import Iterator

@@ -101,11 +101,7 @@ def decide(analysis: Analysis) -> TrialVerdict:
 def explain_missing_result(overlap: Overlap | None, error: str) -> str:
     """Say why a held view gave no result: its task did not end meanwhile, or else the request ended with an `error`."""
     if overlap and overlap.second_run is not SecondRun.ENDED:
-        # An older agent holds the view at its commit, so the view already has the row's lock.
-        return _(
-            "la tarea no terminó con la vista detenida; quizá espera un bloqueo o una transacción de esta, "
-            "o el celery_accounting del servidor web es anterior a 1.9.3"
-        )
+        return _("la tarea no terminó con la vista detenida; quizá espera un bloqueo o una transacción de esta")
     return _("con la vista detenida, la petición falló con {error}", error=error)
 
 

@@ -144,11 +144,8 @@ def _is_explained(effect: EffectDifference, row: CrashRow, known: _KnownHarms) -
 
 
 def _may_stay_undecided(row: CrashRow) -> bool:
-    """Return whether a row's doubts need no finding, because earlier releases did not make its trial.
-
-    An experiment file that passed then must still pass. Such an error, like a hang-up, is called *supplementary*.
-    """
-    if row.point.may_stay_undecided:  # one of the newer overlaps
+    """Return whether a row's doubts need no finding, as after a *supplementary* error such as a hang-up."""
+    if row.point.may_stay_undecided:  # a race of two copies, or of a view and its task
         return True
     return row.point.is_supplementary and not row.needs_result
 
@@ -162,10 +159,7 @@ def _list_undecided_tasks(row: CrashRow) -> list[str]:
 
 
 def drop_isolation_doubts(row: CrashRow) -> CrashRow:
-    """Return the row without the doubts that exist only because the agent cannot read rows under SERIALIZABLE.
-
-    Release 1.5 did read them, and an experiment file that passed then must not become inconclusive.
-    """
+    """Return the row without the doubts that exist only because the agent cannot read rows under SERIALIZABLE."""
 
     def is_isolation_doubt(harm: Harm) -> bool:
         doubts = {effect.doubt for effect in harm.effects if not effect.deviation.is_harm}
@@ -185,7 +179,7 @@ def drop_isolation_doubts(row: CrashRow) -> CrashRow:
 def drop_lone_abandoned_lock(row: CrashRow) -> CrashRow:
     """Return the row without findings, if all that remains is the lock that a dropped task left. A tick keeps its own.
 
-    Release 1.5 did not look for that lock, so an experiment file that accepted the task's loss must still pass.
+    So accepting a task's loss also accepts its lock.
     """
     causes = {finding.diagnosis for finding in row.findings}
     if causes == {Diagnosis.STALE_LOCK} and not row.next_tick:

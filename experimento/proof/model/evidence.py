@@ -31,7 +31,7 @@ from experimento.proof.model.row import ExpiredKey, LostRetry, NextTick, SecondR
 _StoredOperation = Annotated[
     Operation,
     PlainValidator(lambda line: record.parse(str(line).encode())),
-    PlainSerializer(lambda operation: record.compose(operation, version=record.VERSION).decode().rstrip()),
+    PlainSerializer(lambda operation: record.compose(operation).decode().rstrip()),
 ]
 _BRANCH_OUTCOMES = {Outcome.LOST: HarmKind.LOST, Outcome.FAILED: HarmKind.FAILED}
 

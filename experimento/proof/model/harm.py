@@ -1,4 +1,4 @@
-"""The one result of a trial: its harms. Every released outcome code derives from the table `HarmKind`."""
+"""The one result of a trial: its harms. Every stored outcome code derives from the table `HarmKind`."""
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -55,7 +55,7 @@ _IN_CODE = (
 class HarmKind(Enum):
     """What a fault did to a request, the worst first.
 
-    The columns are the released codes: of a row, of an injected error, and of a finding. A kind without the last is
+    The columns are the stored codes: of a row, of an injected error, and of a finding. A kind without the last is
     only a note.
     """
 
@@ -196,7 +196,7 @@ class Harm:
 
     @property
     def is_supplementary(self) -> bool:
-        """As in `CrashPoint`. A permanent error is half done only as one outage, which release 1.5 did not judge."""
+        """As in `CrashPoint`. A permanent error is half done only as one outage, which is supplementary too."""
         return self.trigger.is_supplementary or (self.trigger.is_permanent and self.kind is HarmKind.HALF_DONE)
 
     @property

@@ -172,7 +172,7 @@ class CrashPoint:
 
     @property
     def may_stay_undecided(self) -> bool:
-        """Whether earlier releases lacked this overlap. Without a result, it changes no exit code."""
+        """Whether this is an overlap that changes no exit code if it has no result."""
         return self.rival in (Rival.COPY, Rival.OWN_TASK)
 
     @property
@@ -195,11 +195,11 @@ class CrashPoint:
 
     @property
     def is_supplementary(self) -> bool:
-        """Whether release 1.5 lacked this error. Only a new harm may then change an experiment file's exit code."""
+        """Whether this error changes an exit code only by a harm that no other error shows, and not by a doubt."""
         if not (self.fault and self.effect):
             return False
-        is_new_place = self.effect.is_read or self.effect.is_first_of_batch or bool(self.refused_connection)
-        return is_new_place or self.fault in self.effect.extra_faults
+        is_extra_place = self.effect.is_read or self.effect.is_first_of_batch or bool(self.refused_connection)
+        return is_extra_place or self.fault in self.effect.extra_faults
 
     def loses_accepted_work(self, *, lacks_effects: bool) -> bool:
         """Return whether this is an error of a task's mail, call or child process, and some work is undone after it.

@@ -1,4 +1,4 @@
-"""The result of a trial as `diagnosis.json` stores it, with its released codes. Durations are in seconds."""
+"""The result of a trial as `diagnosis.json` stores it, with its codes. Durations are in seconds."""
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

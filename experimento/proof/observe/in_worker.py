@@ -69,13 +69,12 @@ def _choose_folder(system: System) -> tuple[Path, Path]:
     if not any(task in worker.tasks for worker in running):
         raise SuiteError(describe_unknown_task(task, running))
     for worker in reversed(running):
-        if worker.publishes_tasks and task in worker.tasks:
+        if worker.can_pause and task in worker.tasks:
             for folder, record in find_worker_folders(system.journals, [worker]).items():
                 if pause.is_leased(folder):
                     return folder, record
     message = _(
-        "«in_worker» necesita un [[process]] con la tarea «{task}», celery_accounting 1.9 o posterior, y «start» o "
-        "CELERY_ACCOUNTING_PAUSES=1",
+        "«in_worker» necesita un [[process]] con la tarea «{task}», y «start» o CELERY_ACCOUNTING_PAUSES=1",
         task=task,
     )
     raise SuiteError(message)

@@ -117,8 +117,7 @@ def hold_file(**_):
     assert (bench.folder / "heartbeat").read_text() == "alive"
 
 
-@pytest.mark.parametrize(("lease", "runs"), [(pause.COUNTERS_PREFIX, ["worker_lost"]), (pause.ROWS_PREFIX, [])])
-def test_the_handler_of_a_dead_pool_process_is_recorded_apart_and_only_for_a_suite_that_knows_that(bench, lease, runs):
+def test_the_handler_of_a_dead_pool_process_is_recorded_apart(bench):
     (bench.folder / "handled.py").write_text(
         "from celery.signals import task_failure\n"
         "from tests.support.effects_app import app\n"
@@ -126,11 +125,11 @@ def test_the_handler_of_a_dead_pool_process_is_recorded_apart_and_only_for_a_sui
         "def record(**_): open('failed.txt', 'a').close(); os.mkdir('handled')\n"
         "import os\n"
     )
-    bench.lease.write_text(f"{lease}secret")
+    bench.lease.write_text("secret")
     bench.start_worker("-c", "1", app="handled")
     sent = bench.send(bench.write("os.kill(os.getpid(), 9)", SETUP))
     wait_until((bench.folder / "handled").exists, 60)
-    assert [record.run for record in bench.read() if record.task == sent.id and record.has_ended] == runs
+    assert [record.run for record in bench.read() if record.task == sent.id and record.has_ended] == ["worker_lost"]
 
 
 def test_a_thread_of_no_task_is_unseen_in_each_task_that_it_may_serve(bench):

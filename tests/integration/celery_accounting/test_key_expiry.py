@@ -51,8 +51,8 @@ def bench(tmp_path_factory):
         yield bench
 
 
-def make_clock(bench, *, may_remove=True):
-    clock = KeyClock({bench.journal: bench.lease}, may_remove=may_remove)
+def make_clock(bench):
+    clock = KeyClock({bench.journal: bench.lease})
     clock.reset()
     return clock
 
@@ -139,13 +139,11 @@ def test_a_kept_key_is_reported_if_the_run_consults_it(bench, command, is_report
     assert (clock.read_expired_keys(), bench.redis.hget("online", "theirs")) == ([], b"1")
 
 
-@pytest.mark.parametrize("obstacle", ["older agent", "acl"])
-def test_an_own_key_is_kept_and_reported_if_it_cannot_be_checked(bench, request, obstacle):
-    clock = make_clock(bench, may_remove=obstacle != "older agent")
+def test_an_own_key_is_kept_and_reported_if_it_cannot_be_checked(bench, request):
+    clock = make_clock(bench)
     bench.redis.delete("mark")
-    if obstacle == "acl":
-        bench.redis.execute_command("ACL SETUSER default -eval")
-        request.addfinalizer(lambda: bench.redis.execute_command("ACL SETUSER default +eval"))
+    bench.redis.execute_command("ACL SETUSER default -eval")
+    request.addfinalizer(lambda: bench.redis.execute_command("ACL SETUSER default +eval"))
     skip_wait(bench, clock, send_commands(bench, [["SETEX", "mark", 1_200, 1]])[0])
     assert send_commands(bench, [["EXISTS", "mark"]])[1] == [1]
     assert [key.name for key in clock.read_kept_keys()] == ["mark"]

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from experimento.diagnosis.inspection import inspect_settings, read_current_workers
+from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.journal.worker_records import read_publishers, read_workers
 from experimento.system.reading import read_system
@@ -151,7 +151,7 @@ len(writes)"""
 def test_a_risk_stays_until_the_web_process_has_the_setting_too(tmp_path):
     def diagnose():
         system = read_system(tmp_path / "experiment.toml", {}.get)
-        report = inspect_settings(system, read_current_workers(system))
+        report, _deployment = inspect_deployment(system, read_current_workers(system))
         return report, [risk for risk in report.risks if not risk.is_tradeoff]
 
     @contextmanager

@@ -12,7 +12,7 @@ from contextlib import ExitStack, closing
 from typing import NamedTuple
 
 from comun.config.settings import variable
-from experimento.diagnosis.inspection import inspect_settings, read_current_workers
+from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.report import render
 from experimento.diagnosis.report.patch_text import SENTENCES
 from experimento.output.terminal import WIDE, make_literal_console
@@ -125,7 +125,7 @@ def _read(deployment):
 
 
 def _diagnose(deployment, name):
-    report = inspect_settings(*_read(deployment), long_hold=ACCEPTABLE_HOLD)
+    report, _deployment = inspect_deployment(*_read(deployment), long_hold=ACCEPTABLE_HOLD)
     screen = make_literal_console(file=io.StringIO(), width=WIDE)
     render.print_text(screen, report, None)
     (deployment.folder / f"{name}.txt").write_text(screen.file.getvalue(), "utf-8")

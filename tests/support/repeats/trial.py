@@ -11,7 +11,6 @@ from itertools import pairwise
 from typing import NamedTuple
 from xmlrpc.client import ServerProxy
 
-from celery_accounting.pause import COUNTERS_PREFIX
 from experimento.journal.effects import EffectTail
 from experimento.proof.compare.comparison import Reference
 from experimento.proof.model.points import EffectDifference
@@ -143,7 +142,7 @@ class _Proof:
         self._baselines.append(self._build_recording())
 
     def place_order(self, request):
-        self._bench.lease.write_text(f"{COUNTERS_PREFIX}{self._salt}\n{time.time():.0f}")
+        self._bench.lease.write_text(f"{self._salt}\n{time.time():.0f}")
         self._operations = []
         self._order = self._web.place_order(json.dumps(request))
 

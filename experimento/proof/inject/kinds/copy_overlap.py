@@ -91,7 +91,7 @@ class CopyOverlapper(Overlapper):
         if self._second_copy in self._released:
             return False
         if any(start.task == self._second_copy for start in probe.trace.events(Kind.STARTED)):
-            raise Missed(_("el trabajador no retuvo la segunda copia. Actualice su celery_accounting"))
+            raise Missed(_("el trabajador no retuvo la segunda copia"))
         if not crash.point.effect:  # the two runs are in sequence
             self._one_run_by_task[crash.point.task] = probe.observe()
         self._release(self._second_copy)

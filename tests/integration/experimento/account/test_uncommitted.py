@@ -10,7 +10,7 @@ from celery_accounting.effects import record
 from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.publisher_record import SUFFIX
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.inspection import inspect_settings, read_current_workers
+from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
 from experimento.diagnosis.model import ENDED_UNCOMMITTED, RiskState, judge_risks
 from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.journal.uncommitted import read_publications, select_running
@@ -31,7 +31,7 @@ def note_publication(folder, host, process, parent=""):
 @pytest.mark.extended
 def test_the_record_of_a_pool_process_counts_until_its_worker_ends(tmp_path):
     def inspect(**options):
-        report = inspect_settings(system, read_current_workers(system), **options)
+        report, _deployment = inspect_deployment(system, read_current_workers(system), **options)
         verdicts = [one for one in judge_risks(report) if one.diagnosis is Diagnosis.PUBLISHED_BEFORE_COMMIT]
         return verdicts, ENDED_UNCOMMITTED in [fact.code for fact in report.unexamined]
 

@@ -75,7 +75,7 @@ def test_a_restart_restores_a_variable_that_the_title_erased(app, monkeypatch):
 
 @pytest.fixture
 def without_copy(app, monkeypatch):
-    """Hide the agent's copy of the environment, as on macOS or with an older agent."""
+    """Hide the agent's copy of the environment, as on macOS."""
     monkeypatch.setattr(local, "read_kept_environment", lambda _pids: {})
     profile = [f"export {name}={shlex.quote(value)}" for name, value in app.environment.items()]
     (app.folder / ".envrc").write_text("\n".join(profile))

@@ -366,10 +366,10 @@ def test_nothing_is_read_outside_a_proof_and_no_value_is_recorded_during_one(dat
 
 
 @on("sqlite")
-def test_a_suite_that_reads_no_rows_gets_format_1_in_which_an_update_is_unsure(database):
+def test_records_are_brief_outside_a_proof(database):
     bench = database.bench
     lease = bench.lease.read_text()
-    bench.lease.write_text("0123abcd")
+    bench.lease.unlink()
     try:
         sent = database.start(f"{PAY}\nsql('INSERT INTO audit (n) VALUES (1)')")
         effects = bench.finish(sent)[1]
@@ -378,5 +378,5 @@ def test_a_suite_that_reads_no_rows_gets_format_1_in_which_an_update_is_unsure(d
     (path,) = bench.journal.glob("*.effects.jsonl")
     records = [json.loads(line) for line in path.read_text().splitlines() if sent.id in line]
 
-    assert [effect.action for effect in effects] == ["unsure", "add"]
+    assert [effect.action for effect in effects] == ["set", "add"]
     assert {(record[0], len(effect)) for record in records for effect in record[5]} == {(1, 8)}

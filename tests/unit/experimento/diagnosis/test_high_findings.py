@@ -801,4 +801,4 @@ def test_the_page_shows_keys_as_code_and_blames_only_an_old_agent(has_unsafe_age
     assert "<code>mark:*</code>" in page
     assert "<code>&lt;lock&gt;</code>" in page
     assert not re.findall(".{0,80}`(?:mark|&lt;lock)", page)
-    assert ("1.9.2" in page.partition("Claves de Redis")[2].partition("</section>")[0]) == has_unsafe_agent
+    assert ("Actualice" in page.partition("Claves de Redis")[2].partition("</section>")[0]) == has_unsafe_agent

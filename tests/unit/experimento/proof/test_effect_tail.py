@@ -34,10 +34,10 @@ def test_only_a_line_that_a_kill_cut_is_excused(tmp_path, before, after, count, 
     assert tail.is_damaged == is_damaged
 
 
-def test_a_suite_of_release_1_5_gets_only_the_fields_that_it_can_read():
+def test_a_stored_record_of_version_2_is_read_without_the_later_fields():
     operation = Operation("1.2-3-ab", 1, 1, has_ended=True, effects=[update("orders", "attempts", 0, 1)])
-    line = compose(operation, version=2)
-    version, _process, _number, _time, _has_ended, (effect,), *_rest = json.loads(line)
-    assert (version, len(effect), len(effect[8][0])) == (2, 15, 7)
+    _version, *before, (effect,), task, name, run, uncommitted = json.loads(compose(operation))
+    effect[8] = [change[:7] for change in effect[8]]
+    line = json.dumps([2, *before, [effect[:15]], task, name, run, uncommitted]).encode()
     assert parse(line).effects[0].changes[0].unit_steps is None
-    assert parse(compose(operation, version=3)).effects[0].changes[0].unit_steps == {"attempts": 1}
+    assert parse(compose(operation)).effects[0].changes[0].unit_steps == {"attempts": 1}

@@ -64,7 +64,6 @@ def plan(durations, *, publishers="", late="", elsewhere="", expiring="", parent
         ((0.01, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b"}, {"a": "b", "c": "b"}),  # `b` may wait for `c`
         ((0.09, 0.05, 0.01), {"publishers": "ab", "parent_of_c": "b", "parent_of_b": "a"}, {"c": "a"}),  # both may wait
         ((0.01, 0.01, 0.01), {"hook": True}, {}),
-        ((0.01, 0.01, 0.01), {"hook": None}, {}),  # an older package does not say
     ],
 )
 def test_a_deploy_stands_in_only_for_a_like_task_that_is_no_easier_to_harm(durations, options, stand_ins):
