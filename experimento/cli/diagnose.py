@@ -37,6 +37,7 @@ from experimento.faults.support import refuse_on_windows
 from experimento.journal.loaded_files import runs_old_code
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo
+from experimento.processes.agents import check_agents
 from experimento.proof import under_load
 from experimento.proof.model.severity import Severity
 from experimento.proof.results import ProofRequest, ProofResults
@@ -149,6 +150,7 @@ def command(
         _refuse_proof_options(ctx, has_trials=bool(errors or overlaps))
     if prove or errors or overlaps:
         recover(described)
+        check_agents(described)
         confirm_borrowed_variables(described, [process.name for process in described.tables.process])
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
