@@ -73,8 +73,8 @@ def inspect_deployment(
 ) -> tuple[DiagnosisReport, Deployment]:
     """Return the diagnosis that the settings and the journals allow, and the facts that it rests on.
 
-    `long_hold` is as in `Expected`.
-    Effects recorded after the epoch time `since` are of the present code, even if a proof has ended their process.
+    `long_hold` is as in `Expected`. Effects recorded after the epoch time `since` are of the present code, even if a
+    proof has ended their process.
     """
     notes = [Fact("no_worker")] if all(worker.is_alive is False for worker in workers) else []
     if any(worker.configuration is None for worker in workers):

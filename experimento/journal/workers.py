@@ -111,7 +111,7 @@ class Worker:
     cancels_on_disconnection: bool = False  # `worker_cancel_long_running_tasks_on_connection_loss`
     has_prefetch_option: bool = False  # `--prefetch-multiplier` overrides the setting
     deduplicates: bool = False  # `worker_deduplicate_successful_tasks`
-    has_shutdown_hook: bool = False  # the application receives `worker_shutting_down`
+    has_shutdown_hook: bool | None = None  # whether the application receives `worker_shutting_down`
 
     @property
     def key(self) -> str:

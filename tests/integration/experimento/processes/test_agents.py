@@ -108,6 +108,16 @@ def test_a_copy_outside_site_packages_is_replaced_where_it_is(app):
     assert shlex.split(app.read_refusal().splitlines()[-1])[-3:] == ["--upgrade", "--target", f"{app.folder}/vendor"]
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize(("version", "is_refused"), [("1.9.4", True), ("1.9.5", False)])
+def test_a_container_is_asked_through_its_exec(app, version, is_refused):
+    app.install(version)
+    enter = shlex.join(["env", f"PATH={sys.prefix}/bin:/bin", f"PYTHONPATH={app.folder}/site-packages"])
+    with app.file.open("a") as file:
+        file.write(f'[[process]]\nname = "web"\nexec = "{enter}"\nstart = "true"\nstop = "true"\nkill = "true"\n')
+    assert ("«web»: instale esta carpeta en su entorno o en su imagen" in app.read_refusal()) == is_refused
+
+
 def test_a_process_that_started_before_the_upgrade_has_to_restart(app):
     app.install("1.9.6")
     app.start("worker", "worker", started=1, **RECENT)

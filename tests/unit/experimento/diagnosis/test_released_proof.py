@@ -20,6 +20,8 @@ SETS = (
     *("recorded_tasks", "postponed_tasks", "marked_tasks", "later_tasks", "failed_runs"),
     *("web_processes", "foreign_sites", "excluded_names", "beats", "reading_tasks"),
 )
+# These keys of a stored worker said only which requests its agent understood. No replay depends on them.
+AGENT_FLAGS = {"injects_errors", "expires_keys", "checks_ownership", "publishes_tasks"}
 
 
 @pytest.fixture(params=WITH_EVIDENCE)
@@ -65,6 +67,8 @@ def assert_keeps(now, released, path="", *, has_tuples=False):
     With `has_tuples`, its lists may have new last items too, since a named tuple is stored as a list.
     """
     if isinstance(released, dict):
+        if "can_pause" in released:  # a worker
+            released = {key: value for key, value in released.items() if key not in AGENT_FLAGS}
         assert not released.keys() - now.keys(), path
         for key, value in released.items():
             assert_keeps(now[key], value, f"{path}/{key}", has_tuples=has_tuples)
