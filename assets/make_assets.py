@@ -48,7 +48,7 @@ def capture_comparison(pictures: Camera, folder: Path) -> None:
             tasks.write_text(code)
             project.up()
             fault = "receptor-down --here --rate 100/s --require 'masked>=99%'"
-            project.start(side, f"python -m experimento faults run {fault} --out {side}").wait()
+            project.start(side, f"python -m experimento faults run {fault} --runs {side}").wait()
             project.stop()
         for language, suffix in panel.SUFFIXES.items():
             project.env["LANGUAGE"] = language

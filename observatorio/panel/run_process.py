@@ -152,7 +152,7 @@ class RunProcess:
         self._folder_file.unlink(missing_ok=True)
         arguments = [
             *("--threads", str(order.threads), "--requests", str(order.requests), "--name", order.name),
-            *("--out", str(self._settings.runs_dir.resolve()), "--folder-in", str(self._folder_file.resolve())),
+            *("--runs", str(self._settings.runs_dir.resolve()), "--folder-in", str(self._folder_file.resolve())),
         ]
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(

@@ -94,7 +94,7 @@ def test_every_row_is_right_although_the_containers_clock_differs(app, pool, sec
 def test_a_fault_under_load_names_its_cause_and_leaves_the_container_running(app, fault, wrapper, cause):
     app.start_redis()
     app.deploy_container("slow", wrapper=wrapper, grace=2, witness="")
-    done = run(app, "faults", "run", fault, "--rate", "20/min", "--seconds", "12", "--settle", "20s")
+    done = run(app, "faults", "run", fault, "--rate", "20/min", "--duration", "12", "--settle", "20s")
     (summary,) = app.folder.glob("runs/**/summary.json")
     causes = {finding["diagnosis"] for finding in json.loads(summary.read_text())["accounting"]["diagnoses"]}
     assert cause in causes, done.stdout + done.stderr

@@ -130,7 +130,7 @@ def test_the_causes_of_a_deploys_harm_are_told_apart(app, process, outcome, caus
 def test_a_deploy_under_load_names_its_cause(app, fault, wrap, cause):
     app.start_redis()
     app.deploy("slow", wrap=wrap, process={"grace": "2s", "wrapper": "^sh -c" * ("sh -c" in wrap)}, witness="")
-    argv = app.make_command("faults", "run", fault, "--rate", "20/min", "--seconds", "12", "--settle", "15s")
+    argv = app.make_command("faults", "run", fault, "--rate", "20/min", "--duration", "12", "--settle", "15s")
     done = forks.run(argv, cwd=app.folder, env=app.environment)
     (summary,) = app.folder.glob("runs/**/summary.json")
     causes = {finding["diagnosis"] for finding in json.loads(summary.read_text())["accounting"]["diagnoses"]}

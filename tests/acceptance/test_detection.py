@@ -223,7 +223,7 @@ def test_a_secret_that_a_monitor_or_a_command_repeats_is_in_no_output(terminal, 
     runs = [
         terminal.experimento("check", file),
         terminal.experimento("faults", "run", "crash", "--experiment", file, "--repeat", 1),
-        terminal.experimento("faults", "run", "crash", "--experiment", file, "--seconds", 10, "--require", "lost==0"),
+        terminal.experimento("faults", "run", "crash", "--experiment", file, "--duration", 10, "--require", "lost==0"),
     ]
     assert ["HTTP 500" in runs[0].stdout, "HTTP 500" in runs[1].stdout, "refused for" in runs[2].stdout] == [True] * 3
     assert not [done.args for done in runs if "canary" in done.stdout]

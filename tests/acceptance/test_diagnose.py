@@ -99,7 +99,7 @@ def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
     deploy(app, settle=5)
     monkeypatch.chdir(app.folder)
     monkeypatch.setattr(diagnose_cli, "run_proof", lambda *_arguments: stop_workers(app))
-    options = ["--experiment", "experiment.toml", "--prove", "--out", str(app.folder / "runs")]
+    options = ["--experiment", "experiment.toml", "--prove", "--runs", str(app.folder / "runs")]
     assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 
 
@@ -114,7 +114,7 @@ def test_the_options_and_the_file_choose_between_crashes_and_errors(app, monkeyp
     def run(key, options):
         requests.clear()
         file.write_text(original.replace("[app]", f"[app]\n{key}"))
-        words = ["--experiment", str(file), "--out", str(app.folder / "runs"), *options.split()]
+        words = ["--experiment", str(file), "--runs", str(app.folder / "runs"), *options.split()]
         return CliRunner().invoke(diagnose_cli.command, words).output
 
     for key, options, with_crashes, with_errors in [
@@ -156,7 +156,7 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     app.client.flushall()  # the messages that the first kill left unacknowledged
     app.config = {"broker_transport_options": {"visibility_timeout": 15}}
     deploy(app, settle=120)
-    done, after = diagnose(app, "--prove", "--seconds", "10")
+    done, after = diagnose(app, "--prove", "--duration", "10")
     # No setting saves a message that Celery has popped from Redis and not yet recorded. A kill under load may hit one.
     losses = [finding for proof in after.proofs for finding in proof.findings if finding.outcome == "lost"]
     assert all("pop_gap" in [fact.code for fact in loss.evidence] for loss in losses), done.stdout

@@ -68,7 +68,7 @@ class Project:
         return done.returncode, done.stdout + done.stderr
 
     def run_test(self, *options, **variables):
-        return self.run("test_monitor.py", "--threads", "10", "--pause", "0", "--out", "runs", *options, **variables)
+        return self.run("test_monitor.py", "--threads", "10", "--pause", "0", "--runs", "runs", *options, **variables)
 
     def read_status(self):
         return self.run("-m", "experimento", "status")[1]

@@ -45,7 +45,7 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
 ) -> None:
     suite = start_suite()
     killed = "El receptor de call center se reinició (señal SIGKILL)"
-    words = ["--rate", "20/s", "--duration", "90s", "--out", str(tmp_path / "runs")]
+    words = ["--rate", "20/s", "--duration", "90s", "--runs", str(tmp_path / "runs")]
     load = subprocess.Popen(suite.command("load", *words), env=suite.env, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     wait_until(lambda: list(tmp_path.glob("runs/*/records.jsonl")), 20)
     old = None

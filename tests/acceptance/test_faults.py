@@ -80,7 +80,7 @@ def account(suite: Suite, seen: Seen, unanswered: frozenset[str] = frozenset()) 
     assert all(hops == WHOLE for hops in rows.values())  # what the clients got no answer for: there once, whole
     assert len(answers) == len(rows)
     assert len(events) == 5 * len(rows) + sum(hops.bit_count() for hops in abandoned)
-    verified = suite.run("verify", "--json")
+    verified = suite.run("verify", "--format", "json")
     assert verified.returncode == 0, verified.stdout + verified.stderr
     assert_totals_agree(CounterStore(suite.store()), suite.outbox_size(), suite.logs_dir)
     answered = suite.lines("call_center_status.txt")  # in this test

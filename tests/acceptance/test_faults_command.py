@@ -23,7 +23,7 @@ from tests.support import forks
 from tests.support.faulty_system import CHAOS
 from tests.support.waiting import running_for, wait_until
 
-SHORT = ("--threads", "20", "--pause", "1s", "--seconds", "10s")
+SHORT = ("--threads", "20", "--pause", "1s", "--duration", "10s")
 TOO_FEW = (2, 1)  # 200 requests cannot prove 99 %; 1: a starved machine may recover late
 
 
@@ -52,7 +52,7 @@ def table(runs: Path) -> list[dict[str, Any]]:
 @pytest.mark.smoke
 def test_a_fault_on_the_running_suite_loses_nothing_and_leaves_a_table(suite: Suite, tmp_path: Path) -> None:
     killed = suite.pid("platform")
-    done = suite.run("faults", "run", "platform-kill", "--here", "--out", str(tmp_path / "runs"), *SHORT)
+    done = suite.run("faults", "run", "platform-kill", "--here", "--runs", str(tmp_path / "runs"), *SHORT)
     assert done.returncode in TOO_FEW, done.stdout + done.stderr
     (row,) = table(tmp_path / "runs")
     assert (row["fault"], row["lost"], row["duplicated"]) == ("platform-kill", 0, 0)
@@ -90,7 +90,7 @@ def is_fault_lock_free(suite: Suite) -> bool:
 @pytest.fixture
 def paused(suite: Suite, tmp_path: Path) -> Iterator[subprocess.Popen[str]]:
     """A command that has a worker of a running suite stopped, in the middle of the fault."""
-    words = faults("run", "platform-pause", "--here", "--out", str(tmp_path / "faults"), *SHORT)
+    words = faults("run", "platform-pause", "--here", "--runs", str(tmp_path / "faults"), *SHORT)
     with subprocess.Popen(
         words, cwd=ROOT, env=suite.env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     ) as process:
@@ -145,7 +145,7 @@ def test_what_a_killed_experiment_and_its_guard_left_is_undone_by_the_next(
     paused.wait()
     wait_until(lambda: is_fault_lock_free(suite), 10)  # the engine shares the lock, and dies just after the command
     assert stopped(suite, "platform")
-    said = suite.run("faults", "run", "nothing", "--here", "--out", str(tmp_path / "after"), *SHORT)
+    said = suite.run("faults", "run", "nothing", "--here", "--runs", str(tmp_path / "after"), *SHORT)
     assert "Se ha deshecho el fallo «platform-pause»." in said.stdout
     assert said.returncode in TOO_FEW, said.stdout + said.stderr
     told = [line for line in suite.read(suite.var_dir / "events.jsonl").splitlines() if "platform-pause" in line]
@@ -180,7 +180,7 @@ def test_a_receptor_that_a_fault_left_in_the_brokers_files_is_undone_once_the_br
 
 def test_a_plain_chaos_run_plays_the_same_document(suite: Suite, tmp_path: Path) -> None:
     document, journal = tmp_path / "broker-drop.json", tmp_path / "journal.json"
-    words = ("--out", str(tmp_path / "out"), "--require", "service>=90%", *SHORT)
+    words = ("--runs", str(tmp_path / "out"), "--require", "service>=90%", *SHORT)
     shown = suite.run("faults", "show", "broker-drop", *words)
     document.write_text(shown.stdout)
     # The document names its suite. PYTHONPATH stands for the .pth file that `make` writes into the checkout's venv.
@@ -197,7 +197,7 @@ def test_a_plain_chaos_run_plays_the_same_document(suite: Suite, tmp_path: Path)
 
 
 def test_the_panel_and_the_report_say_which_fault_it_was(suite: Suite, tmp_path: Path) -> None:
-    done = suite.run("faults", "run", "receptor-down", "--here", "--out", str(tmp_path / "out"), *SHORT)
+    done = suite.run("faults", "run", "receptor-down", "--here", "--runs", str(tmp_path / "out"), *SHORT)
     assert done.returncode in TOO_FEW, done.stdout + done.stderr
     events = requests.get(f"{suite.url}/api/state", timeout=60).json()["events"]
     texts = [event["text"] for event in events if event["kind"] == "fault"]
@@ -233,7 +233,7 @@ def test_without_a_suite_it_is_said_how_to_start_one(environment: dict[str, str]
 @pytest.mark.slow
 def test_the_stock_system_loses_what_the_suite_does_not(environment: dict[str, str], tmp_path: Path) -> None:
     names = ("nothing", "callcenter-kill", "platform-kill", "broker-refuse")
-    done = run(environment, "run", *names, "--stock", "--threads", "50", "--pause", "300ms", "--seconds", "15s")
+    done = run(environment, "run", *names, "--stock", "--threads", "50", "--pause", "300ms", "--duration", "15s")
     nothing, *broken = table(tmp_path / "runs")
     assert (nothing["lost"], nothing["duplicated"], nothing["failed"]) == (0, 0, [])
     assert sum(row["lost"] + row["held"] for row in broken) > 0  # lost, or in the hands of the dead for an hour

@@ -48,13 +48,13 @@ class Classroom(Terminals):
         self.open(*(name for name in ("api", *IN_FOLDERS) if name != but))
 
     def run_test(self, *options, **variables):
-        done = self.run("test_monitor", *LOAD, *options, "--out", str(self.directory / "runs"), **variables)
+        done = self.run("test_monitor", *LOAD, *options, "--runs", str(self.directory / "runs"), **variables)
         return done.returncode, done.stdout or done.stderr
 
     def run_test_and_stop(self, name, *options):
         """Kill a terminal's process once the load has its first answer on file."""
         words = ("--threads", "10", "--requests", "60", "--pause", "100ms", *options)
-        self.type("test", "test_monitor", *words, "--out", str(self.directory / "runs"))
+        self.type("test", "test_monitor", *words, "--runs", str(self.directory / "runs"))
         wait_until(self.count_answers, 90)
         self.kill(name)
         return self.wait("test"), self.output("test")
@@ -210,7 +210,7 @@ def test_an_api_that_is_missing_stops_half_way_or_has_another_broker_is_named(ro
 def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
     room.open_all(deadline=1)
     halfway = room.run_test_and_stop("broker", "--requests", "8", "--pause", "500ms", "--timeout", "1s")
-    done = room.run("test_monitor", "--requests", "1", "--out", str(room.directory / "runs"))
+    done = room.run("test_monitor", "--requests", "1", "--runs", str(room.directory / "runs"))
     for code, output in (halfway, (done.returncode, done.stdout)):
         assert (code, list_blamed_queues(output)) == (Exit.NOT_MET, []), output
         assert "La API del monitor no llega a su broker" in output
@@ -219,7 +219,7 @@ def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
 
 def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
     room.open("broker", "api")
-    room.type("test", "test_monitor", *LOAD, "--out", str(room.directory / "runs"))
+    room.type("test", "test_monitor", *LOAD, "--runs", str(room.directory / "runs"))
     wait_until(lambda: "no tiene consumidor" in room.output("test"), 90)
     room.kill("broker")
     room.open("broker")

@@ -115,7 +115,7 @@ def test_the_suite_works_from_any_folder_and_keeps_its_state_there(tool, folder)
     assert (folder / "var").is_dir()
     assert tool.files() == installed
 
-    fault = tool.run(folder, "faults", "run", "platform-kill", "--threads", "20", "--seconds", "10s")
+    fault = tool.run(folder, "faults", "run", "platform-kill", "--threads", "20", "--duration", "10s")
     assert "perdidas 0 · duplicadas 0" in fault.stdout, fault.stdout + fault.stderr
     assert tool.files() == installed
 

@@ -24,7 +24,7 @@ from tests.acceptance.conftest import ROOT, Suite
 from tests.support.call_center import ask
 
 PAGES = ("experiments.md", "es/experiments.md")
-SHORT = ("--seconds", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %
+SHORT = ("--duration", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %
 OF_STOCK = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # what it loses is a matter of the moment
 
 
@@ -129,7 +129,7 @@ def test_every_fault_in_the_lesson_ends_with_the_expected_exit_code(
 ) -> None:
     suite = start_suite()  # the one that `make run` keeps running meanwhile
     done = subprocess.run(
-        [sys.executable, "-m", "experimento", *words, *SHORT, "--out", str(tmp_path / "lesson")],
+        [sys.executable, "-m", "experimento", *words, *SHORT, "--runs", str(tmp_path / "lesson")],
         env=suite.env,
         cwd=ROOT,
         capture_output=True,

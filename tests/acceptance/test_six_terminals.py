@@ -34,7 +34,7 @@ def test_status_and_load_find_what_was_started_by_hand_by_its_broker(terminals: 
     for name in ("broker", *APPS, "api"):
         assert re.search(rf"│ {name}\b.*│ listo ", shown), shown
 
-    out = ["--out", str(tmp_path / "runs")]
+    out = ["--runs", str(tmp_path / "runs")]
     words = ["--threads", "2", "--requests", "5", "--pause", "10ms", *out]
     for more in ([], ["--url", f"http://localhost:{terminals.port}"]):
         loaded = terminals.run("experimento", "load", *words, *more)

@@ -112,7 +112,7 @@ def test_on_windows_load_status_and_verify_work_through_a_tcp_broker(
     broker_url = f"redis://:{urlsplit(suite.board().broker_url).password}@127.0.0.1:{port}/0"
     variables = {"VAR_DIR": str(tmp_path), "LOGS_DIR": str(suite.logs_dir), "BROKER_URL": broker_url}
     words = ("--url", f"{suite.url}/status", "--threads", "2", "--requests", "2", "--pause", "0")
-    loaded = on_windows("load", *words, "--out", str(tmp_path / "runs"), **variables)
+    loaded = on_windows("load", *words, "--runs", str(tmp_path / "runs"), **variables)
     assert loaded.returncode in (Exit.MET, Exit.INCONCLUSIVE), loaded.stdout + loaded.stderr
     for command, printed in (("status", "callcenter"), ("verify", "Todo cuadra")):
         ended = on_windows(command, **variables)

@@ -119,7 +119,7 @@ def ask(suite, name):
 
 
 def verified(suite):
-    done = suite.run("verify", "--json")
+    done = suite.run("verify", "--format", "json")
     assert done.returncode == 0, done.stdout + done.stderr
     return json.loads(done.stdout)
 
@@ -141,7 +141,7 @@ def test_targets_are_checked_logged_and_traced_and_the_files_are_not_shared(laun
     assert suite.interrupt() == 0
     assert suite.lines(ANSWERS) == 1
     assert set(result["lines"]) <= set(suite.read(suite.logs_dir / LOGS).splitlines())
-    shown = json.loads(suite.run("trail", result["id"], "--json").stdout)
+    shown = json.loads(suite.run("trail", result["id"], "--format", "json").stdout)
     assert {name: shown[name] for name in result} == result
 
 

@@ -127,7 +127,9 @@ def test_edits_are_applied_without_a_restart_and_a_typo_blinds_nothing(operator,
     operator.wait_for_alerts("job", ["unavailable"])
     assert {process.restarts for process in operator.suite.board().processes.values()} == {0}
     check_id = operator.get("/status?target=job&wait=30")["id"]
-    wait_until(lambda: '"target": "job"' in operator.suite.run("trail", check_id, "--json").stdout, PATIENCE, step=1)
+    wait_until(
+        lambda: '"target": "job"' in operator.suite.run("trail", check_id, "--format", "json").stdout, PATIENCE, step=1
+    )
 
     operator.edit(valid + TYPO, "¿será «interval»?")
     wait_until(lambda: "intervall" in "".join(operator.get("/api/state")["targets"]["notices"]), PATIENCE)

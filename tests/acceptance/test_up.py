@@ -311,7 +311,7 @@ def test_a_configured_broker_is_used_and_secrets_in_files_stand_in_no_file_of_a_
     assert mine
     assert "broker" not in mine.processes
     assert requests.get(f"{other.url}/status", timeout=60).status_code == 401
-    loaded = other.run("load", "--threads", "2", "--requests", "2", "--pause", "0", "--out", str(tmp_path / "runs"))
+    loaded = other.run("load", "--threads", "2", "--requests", "2", "--pause", "0", "--runs", str(tmp_path / "runs"))
     assert loaded.returncode in (Exit.MET, Exit.INCONCLUSIVE), loaded.stdout + loaded.stderr
     written = [path for folder in (tmp_path / "runs", other.logs_dir) for path in folder.rglob("*") if path.is_file()]
     secrets = (token.encode(), address.encode(), str(urlsplit(address).password).encode())

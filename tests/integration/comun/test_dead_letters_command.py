@@ -62,7 +62,7 @@ def dead_letters(environment: dict[str, str], *arguments: str) -> subprocess.Com
 def test_nothing_to_show(environment: dict[str, str]) -> None:
     shown = dead_letters(environment)
     assert (shown.returncode, shown.stdout) == (Exit.MET, "No hay mensajes inválidos.\n")
-    assert dead_letters(environment, "--json").stdout == "[]\n"
+    assert dead_letters(environment, "--format", "json").stdout == "[]\n"
 
 
 def test_each_letter_is_listed_with_its_reason(environment: dict[str, str], box: DeadLetters) -> None:
@@ -71,7 +71,7 @@ def test_each_letter_is_listed_with_its_reason(environment: dict[str, str], box:
     shown = dead_letters(environment).stdout
     for text in ("se esperaba una lista", "logs", "write_log", "[platform]", "65\u202f537", "recortado"):
         assert text in shown
-    listed = json.loads(dead_letters(environment, "--json").stdout)
+    listed = json.loads(dead_letters(environment, "--format", "json").stdout)
     assert [letter["queue"] for letter in listed] == ["[platform]", "logs"]  # newest first
     assert box.count() == 2
 
@@ -89,13 +89,13 @@ def test_the_reason_that_a_worker_wrote_is_told_in_english(environment: dict[str
 def test_a_letter_commands_no_terminal_and_forges_no_line(environment: dict[str, str], box: DeadLetters) -> None:
     foreign = "\x1b]0;sin permiso\x07\nEliminados: 9.\r\u202e[bold]x[/] \ud800"
     box.bury(**LETTER | dict.fromkeys(("reason", "queue", "task", "message_id"), foreign))
-    for arguments in ([], ["--json"], ["--replay"]):
+    for arguments in ([], ["--format", "json"], ["--replay"]):
         shown = dead_letters(environment, *arguments)
         assert shown.returncode == Exit.MET
         lines = shown.stdout.splitlines()
         assert all(line.isprintable() for line in lines)
         assert not any(line.startswith("Eliminados") for line in lines)
-    (listed,) = json.loads(dead_letters(environment, "--json").stdout)
+    (listed,) = json.loads(dead_letters(environment, "--format", "json").stdout)
     assert listed["task"] == foreign  # as it came, for a machine
 
 

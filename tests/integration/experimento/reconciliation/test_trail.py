@@ -78,9 +78,9 @@ def test_trail_shows_the_target_the_cause_and_the_five_lines(ledger, tmp_path, t
 def test_trail_finds_the_lines_in_a_rotated_file_and_rebuilds_deleted_ones(ledger, tmp_path, trail):
     lines = read_lines(tmp_path / LOGS)
     rotated = (tmp_path / LOGS).rename(tmp_path / f"{LOGS}.1")
-    assert json.loads(trail(HEALTHY.id, "--json").output)["places"][0] == {"file": rotated.name, "line": 16}
+    assert json.loads(trail(HEALTHY.id, "--format", "json").output)["places"][0] == {"file": rotated.name, "line": 16}
     rotated.unlink()
-    shown = json.loads(trail(HEALTHY.id, "--json").output)
+    shown = json.loads(trail(HEALTHY.id, "--format", "json").output)
     assert (shown["lines"], shown["places"], shown["cause"]) == (lines[15:], [None] * 5, None)
 
 
@@ -88,7 +88,7 @@ def test_trail_uses_the_time_zone_of_the_log_manager(ledger, tmp_path, trail, mo
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "ABC+07:13")
         time.tzset()
-        output = trail(BROKEN.id, "--json").output
+        output = trail(BROKEN.id, "--format", "json").output
     time.tzset()
     assert json.loads(output)["lines"] == read_lines(tmp_path / LOGS)[5:10]
 
@@ -99,19 +99,19 @@ def test_trail_reads_the_files_of_a_release_before_and_after_a_named_check(tmp_p
     tmp_path.chmod(0o700)
     with closing(sqlite3.connect(tmp_path / LEDGER)) as db:
         (raw,) = db.execute("SELECT max(id) FROM checks WHERE status = 0").fetchone()
-    before = json.loads(trail(from_bytes(raw), "--json").output)
+    before = json.loads(trail(from_bytes(raw), "--format", "json").output)
     assert (before["target"], before["cause"]["code"], len(before["lines"])) == ("default", "unrecorded", 5)
     assert set(before["lines"]) <= set(read_lines(tmp_path / LOGS))
     with closing(Ledger(tmp_path, names={KEY: "api"})) as ledger:
         ledger.record(Hop.RECEIVED, [BROKEN])
-    assert json.loads(trail(from_bytes(raw), "--json").output) == before
-    assert json.loads(trail(BROKEN.id, "--json").output)["cause"]["detail"] == "HTTP 500"
+    assert json.loads(trail(from_bytes(raw), "--format", "json").output) == before
+    assert json.loads(trail(BROKEN.id, "--format", "json").output)["cause"]["detail"] == "HTTP 500"
 
 
 @pytest.mark.parametrize(("hop", "status"), [(Hop.RELAYED, "in_flight"), (Hop.ABANDONED, "unanswered")])
 def test_trail_shows_a_check_without_an_answer(ledger, trail, hop, status):
     ledger.record(hop, [check := told_by(hop, 7)])
-    shown = json.loads(trail(check.id, "--json").output)
+    shown = json.loads(trail(check.id, "--format", "json").output)
     assert (shown["status"], list(shown["hops"])) == (status, ["requested", hop.name.lower()])
 
 

@@ -44,7 +44,7 @@ def test_the_command_counts_every_class_and_ends_with_0(tmp_path: Path, writer: 
     writer.abandon(writer.accept(2))
     writer.go(writer.accept(3), Hop.ANSWERED)
     Outbox(store.connect(broker_url)).add(sorted(writer.outbox), 0)
-    found = json.loads(verify(tmp_path, broker_url, "--json").stdout)
+    found = json.loads(verify(tmp_path, broker_url, "--format", "json").stdout)
     assert found["clean"] is True
     assert found["available"] + found["unavailable"] == 20
     assert (found["unanswered"], found["in_flight"], found["accepted"]) == (2, 3, None)
@@ -62,7 +62,7 @@ def test_the_command_shows_what_is_lost_and_ends_with_3(tmp_path: Path, writer: 
     assert shown.returncode == Exit.BROKEN
     assert "No cuadra" in shown.stdout
     assert lost in shown.stdout
-    found = json.loads(verify(tmp_path, broker_url, "--json").stdout)
+    found = json.loads(verify(tmp_path, broker_url, "--format", "json").stdout)
     assert found["lost"]["count"] == 1
     assert (found["lost"]["samples"][0]["id"], found["lost"]["samples"][0]["hop"]) == (lost, 2)
 
@@ -71,7 +71,7 @@ def test_the_command_takes_ids_from_a_file_or_from_stdin(tmp_path: Path, writer:
     writer.go(writer.accept(20))
     mine = [*writer.accepted[:7], new_id(1_790_000_000_000_000, 5)]
     (tmp_path / "ids.txt").write_text("\n".join(mine) + "\n\n")
-    found = json.loads(verify(tmp_path, broker_url, "--json", "--ids", str(tmp_path / "ids.txt")).stdout)
+    found = json.loads(verify(tmp_path, broker_url, "--format", "json", "--ids", str(tmp_path / "ids.txt")).stdout)
     assert (found["accepted"], found["lost_checks"], found["lost"]["samples"][0]["id"]) == (8, 1, mine[-1])
     whole = verify(tmp_path, broker_url, "--ids", "-", stdin="\n".join(mine[:7]))
     assert whole.returncode == Exit.MET
@@ -125,7 +125,7 @@ def test_a_line_that_somebody_took_out_stays_missing_until_the_file_is_rotated(
     tmp_path: Path, writer: Writer, broker_url: str, name: str, write: Callable[[Path, list[str]], None]
 ) -> None:
     def lost() -> int:
-        count: int = json.loads(verify(tmp_path, broker_url, "--json").stdout)["lost"]["count"]
+        count: int = json.loads(verify(tmp_path, broker_url, "--format", "json").stdout)["lost"]["count"]
         return count
 
     writer.go(writer.accept(20))
@@ -151,7 +151,7 @@ def test_a_copy_that_nobody_changed_is_as_good_as_the_file(tmp_path: Path, write
     for name in (LOGS, ANSWERS):
         as_a_new_file(tmp_path / name, (tmp_path / name).read_text().splitlines(keepends=True))
     writer.go(writer.accept(5))
-    found = json.loads(verify(tmp_path, broker_url, "--json").stdout)
+    found = json.loads(verify(tmp_path, broker_url, "--format", "json").stdout)
     assert (found["clean"], found["archived"], found["lines"]) == (True, 0, {LOGS: 50, ANSWERS: 10})
 
 

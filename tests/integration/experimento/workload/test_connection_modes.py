@@ -38,7 +38,7 @@ class Experiment:
         self.file.write_text(f"name = 'a'\n[put]\nurl = '{url}'\n{more}", "utf-8")
 
     def run(self, command, options):
-        return invoke(command, *options.split(), "--experiment", str(self.file), "--out", str(self.out))
+        return invoke(command, *options.split(), "--experiment", str(self.file), "--runs", str(self.out))
 
     def read(self, name):
         (path,) = {path.resolve() for path in self.out.rglob(name)}
@@ -262,7 +262,7 @@ def test_a_load_of_the_suite_replaces_its_connections_only_if_asked(experiment, 
 
     with serving("ok", Suite) as suite:
         words = ["--url", suite.url, "--rate", "10/s", "--duration", "1s", "--settle", "0s", *options]
-        invoke(load.command, *words, "--out", str(experiment.out))
+        invoke(load.command, *words, "--runs", str(experiment.out))
     assert experiment.read("run.json")["connection_mode"] == mode
     assert (len(ports) == 10) == (mode == "replace")
 

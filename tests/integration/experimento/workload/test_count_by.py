@@ -57,7 +57,7 @@ def test_the_counts_are_the_servers_own_and_no_file_has_the_secret(server, tmp_p
         f'name = "shop"\n[put]\nurl = "{url}"\nmethod = "POST"\ntoken = "{SECRET}"\n[request]\ncount_by = "/by"\n'
     )
     runs = tmp_path / "runs"
-    output = run_command("load", "--experiment", file, "--out", runs, "--threads", 1, "--requests", 20, "--pause", 0)
+    output = run_command("load", "--experiment", file, "--runs", runs, "--threads", 1, "--requests", 20, "--pause", 0)
     counts = json.loads((runs / "latest" / "summary.json").read_text())["count_by"]
     assert {row["value"] or row["no_value"]: row["whole"]["count"] for row in counts["rows"]} == sent
     assert "b 3 (3 sin servir)" in " ".join(output.split())

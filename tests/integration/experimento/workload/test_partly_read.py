@@ -25,7 +25,7 @@ def run_command(tmp_path):
     def run(url, *words, more=""):
         file = tmp_path / "experiment.toml"
         file.write_text(f'name = "video"\n[put]\nurl = "{url}"\n{more}\n')
-        options = [file] if words == ("check",) else ["--experiment", file, "--out", tmp_path]
+        options = [file] if words == ("check",) else ["--experiment", file, "--runs", tmp_path]
         done = forks.run([sys.executable, "-m", "experimento", *words, *map(str, options)])
         return done.returncode, " ".join(done.stdout.split())
 

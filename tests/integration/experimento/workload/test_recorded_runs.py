@@ -57,7 +57,7 @@ def test_no_export_is_part_of_the_system(folder):
         experimento report --format markdown | tee teed.md
         experimento compare runs/latest runs/latest --out same.txt
         for form in csv junit json; do experimento report --format $form | cat > piped.$form; done
-        experimento compare runs/latest runs/latest --json | cat > same.json
+        experimento compare runs/latest runs/latest --format json | cat > same.json
         cp runs/latest/report.html before.html
         echo 'a,b' > data.csv
         experimento load {LOAD} 2>&1 | tee second.txt

@@ -150,7 +150,7 @@ def test_faults_are_paired_by_name_and_keep_their_own_verdict(tmp_path: Path) ->
     after = write_faults(tmp_path / "b", ["pause", "kill", "cut"])
     assert compare(before, after).return_value is Exit.INCONCLUSIVE
     assert re.match(r"Antes: no cumple. Después: cumple.*algún lado: cut.*tarda demasiado", read_page(after))
-    assert json.loads(compare(before, after, "--json").stdout)["faults"]["kill"]["a"] == "kill/run"
+    assert json.loads(compare(before, after, "--format", "json").stdout)["faults"]["kill"]["a"] == "kill/run"
     assert compare(before, write_finished(tmp_path / "load")).return_value is Exit.INCOMPARABLE
 
 

@@ -28,11 +28,11 @@ def test_by_default_plan_shows_how_many_requests_prove_99_per_cent() -> None:
 
 
 def test_a_thousand_requests_can_prove_99_per_cent_and_a_hundred_cannot() -> None:
-    assert ["99 %", "369", "4 s", "3"] in rows(plan("--requests", "1000"))
-    few = plan("--requests", "100")
+    assert ["99 %", "369", "4 s", "3"] in rows(plan("--total", "1000"))
+    few = plan("--total", "100")
     assert ["99 %", "369", "4 s", "no bastan"] in rows(few)
     assert "Probabilidad" not in few
-    assert plan("--requests", "1").startswith("Lo que demuestra 1 petición, con un 95 %")
+    assert plan("--total", "1").startswith("Lo que demuestra 1 petición, con un 95 %")
 
 
 def test_with_an_outage_in_seconds_the_duration_does_not_depend_on_the_rate() -> None:
@@ -60,7 +60,7 @@ def test_the_plan_is_translated_into_english() -> None:
         (["--expected", "98%"], "no hay cantidad razonable"),
         (["--outage", "5s", "--pause", "0"], "necesita un ritmo"),
         (["--rate", "100", "--threads", "3"], "--threads no va con --rate"),
-        (["--requests", "10", "--power", "90%"], "--power no va con --total"),
+        (["--total", "10", "--power", "90%"], "--power no va con --total"),
     ],
 )
 def test_invalid_options_raise_a_usage_error_with_the_reason(words: list[str], says: str) -> None:

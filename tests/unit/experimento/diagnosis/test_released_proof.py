@@ -45,7 +45,7 @@ def read_tables(file):
 
 def run(command, file, *options):
     """Return the exit code of a command for an experiment file."""
-    words = map(str, ["--experiment", file, "--out", file.parent.with_name("runs"), *options])
+    words = map(str, ["--experiment", file, "--runs", file.parent.with_name("runs"), *options])
     return CliRunner().invoke(command, list(words), standalone_mode=False, catch_exceptions=False).return_value
 
 

@@ -46,7 +46,7 @@ def replay(recording, *options, folder=None):
         recording.folder / "experiment.toml",
         "--replay",
         folder or recording.folder,
-        "--out",
+        "--runs",
         runs,
     ]
     done = CliRunner().invoke(command, [*map(str, words), *options], standalone_mode=False, catch_exceptions=False)

@@ -299,7 +299,7 @@ def test_a_repeated_fault_gets_its_own_folder(tmp_path: Path, monkeypatch: pytes
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
     monkeypatch.setattr(faults, "run_fault", note)
     monkeypatch.setattr(faults, "_open_target", lambda *_args, **_how: nullcontext())
-    words = ["run", "nothing", "api-kill", "nothing", "nothing", "--out", str(tmp_path)]
+    words = ["run", "nothing", "api-kill", "nothing", "nothing", "--runs", str(tmp_path)]
     assert faults.command.main(words, standalone_mode=False) == Exit.UNAVAILABLE
     assert folders == ["nothing", "api-kill", "nothing-2", "nothing-3"]
 
