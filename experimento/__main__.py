@@ -92,7 +92,6 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     for name, summary in purpose.commands.items()
 }
 REPORTING_COMMANDS = ("load", "faults", "plan", "capacity", "report", "compare", "diagnose", "account")
-OPTIONS = _(localized.OPTIONS)  # for scripts with a plain click command; the language was chosen above
 
 
 class Commands(localized.Group):

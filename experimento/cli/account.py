@@ -26,6 +26,7 @@ from experimento.account.waiting import examine_queues
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.account.witnesses.text import make_command_witness
 from experimento.cli import localized
+from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
 from experimento.cli.options.ids import IdLines, IdsFile
 from experimento.cli.options.output import EXTENSIONS, PRINTABLE, advise_on_extension, format_option
@@ -131,7 +132,7 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     help=N_("Guarda también el informe en este archivo; la extensión elige el formato: {forms}."),
     values={"forms": ", ".join(RENDERERS)},
 )
-@localized.option("--runs", type=click.Path(path_type=Path), default=records.RUNS, envvar="RUNS_DIR", hidden=True)
+@common_options.runs()
 def command(
     *,
     folders: tuple[Path, ...],
@@ -145,8 +146,8 @@ def command(
     outs: tuple[Path, ...],
     transport_options: dict[str, Any] | None = None,
     result_backend: str = "",
-    runs: Path = records.RUNS,
-    form: str = "text",
+    runs: Path,
+    form: str,
 ) -> Exit:
     """Account for the application's requests and print the report."""
     extra_witnesses = [("--witness", 1, make_command_witness(witness))] if witness else []

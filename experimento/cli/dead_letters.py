@@ -45,9 +45,9 @@ Letter = dict[str, Any]
     """)
 )
 @localized.option(
+    "--replay",
     "--resend",
     "replaying",
-    aliases=["--replay"],
     is_flag=True,
     help=N_("Devuelve cada mensaje a su cola, sin cambios."),
 )

@@ -101,7 +101,6 @@ _RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's pag
 @localized.option(
     "--duration",
     "seconds",
-    aliases=["--seconds"],
     type=Seconds(1, 3_600),
     help=N_("Con --prove: mata también bajo una carga de esta duración; por omisión, de 15 a 120\u202fs."),
 )

@@ -26,7 +26,7 @@ from experimento.cli.options import DEFAULT_FILE
 from experimento.cli.options import common as common_options
 from experimento.cli.options import detection as detection_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.fault_load import LONGEST, OTHER_PAUSE, SHORTEST, plan_load
+from experimento.cli.options.fault_load import OTHER_PAUSE, plan_load
 from experimento.cli.options.load import load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS
@@ -114,7 +114,6 @@ def command() -> None:
 
 
 def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    seconds = localized.option("--seconds", type=Seconds(SHORTEST, LONGEST), hidden=True)  # a spelling of --duration
     duration_help = N_("Duración de la carga de cada fallo; por omisión, la necesaria para evaluar los requisitos.")
     defaults = {
         "pause": decimal(FaultLoad().pause, 2),
@@ -129,7 +128,6 @@ def _add_load_options(function: Callable[..., Any]) -> Callable[..., Any]:
     for decorator in (
         click.pass_context,
         common_options.out,
-        seconds,
         detection_options.repeat(),
         _recovers_option,
         load_options(requests=None, duration=None, duration_help=duration_help, pause=pause),

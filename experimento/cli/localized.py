@@ -3,7 +3,7 @@
 Mark each text with `N_`. A text with placeholders takes them from the option's `values`.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,21 +37,9 @@ class Option(click.Option):
     help: Any = Translated()
     metavar: Any = Translated()
 
-    def __init__(
-        self, *args: Any, values: Mapping[str, object] | None = None, aliases: Sequence[str] = (), **options: Any
-    ) -> None:
-        """`aliases` are released spellings, which work and are not shown."""
+    def __init__(self, *args: Any, values: Mapping[str, object] | None = None, **options: Any) -> None:
         self.values = values or {}
-        self._aliases = aliases
         super().__init__(*args, **options)
-
-    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
-        shown = self.opts
-        self.opts = [*self.opts, *self._aliases]
-        try:
-            super().add_to_parser(parser, ctx)
-        finally:
-            self.opts = shown
 
     def get_help_extra(self, ctx: click.Context) -> Any:
         """Leave out a number's limits, which its error message gives."""

@@ -83,7 +83,6 @@ class ShareParam(click.ParamType[float]):
 @localized.option(
     "--total",
     "requests",
-    aliases=["--requests"],
     type=Count(1, 10**9),
     metavar="N",
     help=N_("Muestra los requisitos que se pueden demostrar con N peticiones."),

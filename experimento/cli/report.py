@@ -8,6 +8,7 @@ import click
 from comun.i18n.language import N_, _
 from comun.installation import shell_join
 from experimento.cli import localized
+from experimento.cli.options import common as common_options
 from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.exits import Exit
@@ -18,7 +19,6 @@ from experimento.reports.provenance import advise_reading_commands
 from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.latency import HOPS
-from experimento.runs.records import RUNS
 from experimento.stats.outage import DeclaredOutage
 
 
@@ -46,7 +46,7 @@ from experimento.stats.outage import DeclaredOutage
     epilog=METRICS,
 )
 @localized.argument("run", type=click.Path(path_type=Path), required=False)
-@localized.option("--runs", type=click.Path(path_type=Path), default=RUNS, envvar="RUNS_DIR", hidden=True)
+@common_options.runs()
 @localized.option("--diagnosis", "wants_diagnosis", is_flag=True, help=N_("Muestra el último diagnóstico de diagnose."))
 @require
 @outage
@@ -60,7 +60,7 @@ def command(
     outage: DeclaredOutage | None,
     form: str,
     out: Path | None,
-    wants_diagnosis: bool = False,
+    wants_diagnosis: bool,
 ) -> Exit:
     if run and run.suffix == ".html" and os.path.isfile(run):  # noqa: PTH113 - the path that a command printed
         run = run.parent

@@ -176,7 +176,7 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
         ]
         arguments += [
             *options,
-            "--out",
+            "--runs",
             str(Path(out).resolve()),
             "--folder-in",
             str(state.pointer),

@@ -202,7 +202,7 @@ def _set_clock(target: FaultTarget, hours: int) -> None:
 def _overload(target: FaultTarget, rate: int) -> None:
     out = target.settings.var_dir / rollback.FOLDER / BURST
     shutil.rmtree(out, ignore_errors=True)
-    arguments = ["--rate", f"{rate}/s", "--duration", "60s", "--out", str(out), "--name", "burst", "--settle", "0s"]
+    arguments = ["--rate", f"{rate}/s", "--duration", "60s", "--runs", str(out), "--name", "burst", "--settle", "0s"]
     burst = start_load([*arguments, "--url", f"{target.suite.url}/status"], target.environment)
     _bursts.append(burst)
     wait_until(lambda: burst.poll() is not None or has_records(out / "latest"), _BURST_STARTS)

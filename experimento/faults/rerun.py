@@ -38,7 +38,7 @@ def choose_deciding_options(fault_runs: Sequence[FaultRun], load: FaultLoad) -> 
     options: dict[str, str | None] = {option: str(size) for option, size in sizes.items()}
     if "--duration" in sizes:
         seconds = max(sizes["--duration"], ceil(FaultLoad().seconds))
-        options |= {"--duration": f"{seconds}s", "--seconds": None, "--requests": None}
+        options |= {"--duration": f"{seconds}s", "--requests": None}
     return options
 
 

@@ -209,11 +209,11 @@ def make_folder(out: Path, name: str, now: datetime, *, is_run: bool = True) -> 
             break
         except FileExistsError:
             if not run.is_dir():
-                raise ConfigurationError(_("--out {path}: no es una carpeta", path=out)) from None
+                raise ConfigurationError(_("--runs {path}: no es una carpeta", path=out)) from None
             number += 1
         except OSError as exc:
             raise ConfigurationError(
-                _("--out {path}: no se puede crear ahí una carpeta ({why})", path=out, why=reason(exc))
+                _("--runs {path}: no se puede crear ahí una carpeta ({why})", path=out, why=reason(exc))
             ) from exc
     if is_run:
         _update_latest_link(run)

@@ -64,10 +64,9 @@ settle = localized.option(
     type=Seconds(0, 3_600),
     help=N_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
 )
-out = localized.option(
+runs = partial(
+    localized.option,
     "--runs",
-    "out",
-    aliases=["--out"],
     type=click.Path(path_type=Path),
     metavar=N_("CARPETA"),
     default=RUNS,
@@ -75,6 +74,7 @@ out = localized.option(
     show_default=True,
     help=N_("Carpeta en la que se guardan las ejecuciones."),
 )
+out = runs("out")
 
 
 def _quote_raw_bytes(address: str) -> str:

@@ -80,7 +80,7 @@ def plan_load(
     values["pause"] = _choose_pause(values["pause"], system, stock=stock)
     interval = max(values["pause"], _ANSWER)
     length = "duration" if arrival_option else "requests"
-    seconds = _choose_seconds(ctx, arrival_option, length) or _choose_watch_seconds(ctx, faults)
+    seconds = _choose_seconds(ctx, arrival_option) or _choose_watch_seconds(ctx, faults)
 
     def build_model(time: float) -> ClosedModel | OpenModel:
         requests = max(1, round(time / interval))
@@ -166,7 +166,7 @@ def _plan_without_load(
     for option in load_options.select_typed_options(ctx, _OF_REQUESTS):
         raise click.UsageError(_(NEEDS_REQUESTS, requirement=f"--{option}"))
     load = FaultLoad(
-        seconds=_choose_watch_seconds(ctx, faults) or ctx.params["seconds"] or ctx.params["duration"] or 0.0,
+        seconds=_choose_watch_seconds(ctx, faults) or ctx.params["duration"] or 0.0,
         repeat=repeat,
         recovers=ctx.params.get("recovers"),
         unloaded_requirements=tuple(requirement.text for requirement in required),
@@ -178,7 +178,7 @@ def _choose_watch_seconds(ctx: click.Context, faults: Sequence[Fault]) -> float 
     """Return for how long a system's own faults are read; None if all are injected. Raises UsageError."""
     if not any(fault.is_own for fault in faults):
         return None
-    if seconds := ctx.params["seconds"] or ctx.params["duration"]:
+    if seconds := ctx.params["duration"]:
         return float(seconds)
     raise click.UsageError(_("Diga cuánto tiempo se leen los fallos del sistema: --duration 2m, o duration en [load]."))
 
@@ -209,17 +209,13 @@ def _count_excluded_seconds(faults: Sequence[Fault], windows: Sequence[tuple[flo
     return excused + sum(end - start for start, end in windows)
 
 
-def _choose_seconds(ctx: click.Context, arrival_option: str, length: str) -> float | None:
-    """Return the seconds of `--duration` for a closed load, or of its alias `--seconds`. Raises UsageError.
-
-    `length` is the other option that could set the load's length.
-    """
-    given = load_options.select_typed_options(ctx, ["seconds"] if arrival_option else ["seconds", "duration"])
-    if not given:
+def _choose_seconds(ctx: click.Context, arrival_option: str) -> float | None:
+    """Return the seconds of `--duration` for a closed load; None if it has none, or is open. Raises UsageError."""
+    if arrival_option or not load_options.select_typed_options(ctx, ["duration"]):
         return None
-    for name in (*given[1:], *load_options.select_typed_options(ctx, [length]), *({arrival_option} - {"", "rate"})):
-        raise click.UsageError(_("--{option} no va con --{other}.", option=given[0], other=name))
-    if (seconds := float(ctx.params[given[0]])) < SHORTEST:
+    if load_options.select_typed_options(ctx, ["requests"]):
+        raise click.UsageError(_("--{option} no va con --{other}.", option="duration", other="requests"))
+    if (seconds := float(ctx.params["duration"])) < SHORTEST:
         raise click.UsageError(_("--duration debe ser de al menos {least}\u202fs.", least=SHORTEST))
     return seconds
 

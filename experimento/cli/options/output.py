@@ -1,7 +1,6 @@
 """The options that choose the format and the file of a result, which are the same in every command."""
 
 from collections.abc import Callable, Collection
-from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -19,21 +18,19 @@ PRINTABLE = (".pdf", ".docx", ".doc", ".odt", ".rtf", ".pptx", ".png", ".jpg", "
 _SPREADSHEETS = (".xlsx", ".xls", ".ods", ".numbers", ".tsv")
 _TEXT_EXTENSIONS = (".txt", ".text", ".log", ".out")
 _OTHER_SPELLINGS = {".htm": "html"}  # it fits that format, but does not choose it
-_format = partial(localized.option, "--format", default="text", show_default=True, help=N_("Formato de salida."))
 
 
 def format_option(formats: Collection[str], name: str = "form", **options: Any) -> Callable[[F], F]:
-    """Add `--format`, and `--json` as a hidden spelling of `--format json`."""
-
-    def choose_json(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:
-        if is_given:
-            ctx.default_map = {**(ctx.default_map or {}), name: "json"}
-
-    shown = _format(name, type=Choice(list(formats)), **options)
-    hidden = localized.option(
-        "--json", is_flag=True, hidden=True, is_eager=True, expose_value=False, callback=choose_json
+    """Add `--format`."""
+    return localized.option(
+        "--format",
+        name,
+        type=Choice(list(formats)),
+        default="text",
+        show_default=True,
+        help=N_("Formato de salida."),
+        **options,
     )
-    return lambda function: shown(hidden(function))
 
 
 json_or_text = format_option(("text", "json"), "as_json", callback=lambda _ctx, _param, form: form == "json")
@@ -44,7 +41,7 @@ def file_option(formats: Collection[str]) -> Callable[[F], F]:
 
     def suggest_format(ctx: click.Context, _param: click.Parameter, path: Path | None) -> Path | None:
         if path and (form := EXTENSIONS.get(path.suffix.lower())) in formats:
-            ctx.default_map = {"form": form, **(ctx.default_map or {})}
+            ctx.default_map = {"form": form}
         return path
 
     return localized.option(
@@ -85,8 +82,3 @@ def advise_on_extension(path: Path, formats: Collection[str]) -> str:
 
 def _get_named_format(suffix: str) -> str:
     return (EXTENSIONS | _OTHER_SPELLINGS).get(suffix, suffix[1:])
-
-
-# The released forms of the two options.
-form = partial(_format, "form")
-written = file_option(())

@@ -45,23 +45,24 @@ def test_a_help_text_cites_only_flags_of_its_command_and_no_internal_limit():
 
 
 @pytest.mark.parametrize(
-    ("released", "current"),
+    "line",
+    ["report --json", "load --out here", "faults run x --seconds 40", "diagnose --seconds 40", "plan --requests 9"],
+)
+def test_an_option_of_another_command_is_refused(line):
+    with pytest.raises(click.NoSuchOption):
+        parse(line)
+
+
+@pytest.mark.parametrize(
+    ("long", "short"),
     [
-        ("verify --json", "verify --format json"),
-        ("trail x --json", "trail x --format json"),
-        ("report --json", "report --format json"),
-        ("account --json", "account --format json"),
         ("report --format junit --out a.xml", "report --out a.xml"),
         ("compare a b --format markdown --out a.md", "compare a b --out a.md"),
-        ("load --out here", "load --runs here"),
-        ("faults run x --out=here", "faults run x --runs here"),
-        ("diagnose --seconds 40", "diagnose --duration 40"),
-        ("plan --requests 9", "plan --total 9"),
         ("dead-letters --replay", "dead-letters --resend"),
     ],
 )
-def test_another_spelling_means_the_same(released, current):
-    assert parse(released) == parse(current) != parse(current.partition(" --")[0])
+def test_another_spelling_means_the_same(long, short):
+    assert parse(long) == parse(short) != parse(short.partition(" --")[0])
 
 
 def test_an_explicit_format_overrides_the_extension():

@@ -103,17 +103,17 @@ def test_without_a_length_the_load_is_long_enough_to_decide(
     assert count_requests_needed(1, share, outage) <= order.model.planned <= 3 * count_requests_needed(0, share, outage)
 
 
-def test_seconds_sets_the_length_of_either_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_duration_sets_the_length_of_either_model(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file = describe(tmp_path, "[load]\nrate = '3/s'\nduration = '5s'")
-    assert order_of(show("nothing", "--experiment", file, "--seconds", "12s"), monkeypatch).model == OpenModel(3, 12)
-    assert order_of(show("nothing", "--seconds", "12s"), monkeypatch).model == ClosedModel(100, 48, 0.25)
+    assert order_of(show("nothing", "--experiment", file, "--duration", "12s"), monkeypatch).model == OpenModel(3, 12)
+    assert order_of(show("nothing", "--duration", "12s"), monkeypatch).model == ClosedModel(100, 48, 0.25)
     assert order_of(show("nothing"), monkeypatch).model == ClosedModel(100, 96, 0.25)
 
 
-@pytest.mark.parametrize("words", ["--requests 5", "--rate 5/s --duration 20s", "--rate 5/s --threads 3"])
+@pytest.mark.parametrize("words", ["--requests 5", "--rate 5/s --threads 3"])
 def test_options_that_contradict_each_other_are_refused(words: str) -> None:
     with pytest.raises(click.UsageError, match="no va con"):
-        show("nothing", "--seconds", "12s", *words.split())
+        show("nothing", "--duration", "12s", *words.split())
 
 
 def test_a_load_that_is_too_short_to_decide_is_announced() -> None:
