@@ -47,10 +47,8 @@ from experimento.faults.verdict_text import pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (
-    WIDE,
     echo,
     make_screen,
-    measure_width,
     print_document,
     shorten_path,
     to_rich_table,
@@ -390,7 +388,7 @@ def _run_locked_faults(
                         fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
                     )
                     results.append(fault_run)
-                    print_document(report.build_progress(fault_run, for_programs=measure_width() >= WIDE))
+                    print_document(report.build_progress(fault_run))
                     _write_reports(results, load, folder, system)
     if advice := advise_reading_edits(report.list_provenances(results)):
         echo(advice, err=True)
@@ -399,7 +397,7 @@ def _run_locked_faults(
     echo()
     page = str(shorten_path(folder / "faults.html"))
     rerun = _build_rerun_command(results, load)
-    print_document([report.build_answer(results, page, rerun, for_programs=measure_width() >= WIDE)])
+    print_document([report.build_answer(results, page, rerun)])
     if suggestion := suggest_comparison(folder):
         echo(suggestion)
     return pick_worst_exit(results)

@@ -114,19 +114,17 @@ def shows_commands(fault_runs: Sequence[FaultRun]) -> bool:
     )
 
 
-def build_answer(
-    fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "", *, for_programs: bool = False
-) -> Answer:
+def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "") -> Answer:
     """Return the report's opening: the verdict, what was tested, a line for each requirement, and the next step.
 
     A terminal prints only this, with the `path` of the page. `rerun` is a command that would decide an inconclusive
-    result. `for_programs` keeps the lines that scripts parse.
+    result.
     """
     blocks: list[Block] = [
         Paragraph([_describe_faults(fault_runs), *_describe_early_undo(fault_runs)]),
         OnPage([_describe_request(fault_runs)]),
         *build_tested_blocks(*list_provenances(fault_runs)),
-        Bullets(_list_all_checks(fault_runs, for_programs=for_programs)),
+        Bullets(_list_all_checks(fault_runs)),
         *build_next_step(fault_runs, path, rerun),
     ]
     return Answer(TONES[pick_worst_exit(fault_runs)], name_verdict(fault_runs), blocks, label=_("Veredicto") + ": ")
@@ -189,14 +187,14 @@ def _describe_request(fault_runs: Sequence[FaultRun]) -> Paragraph:
     return Paragraph([quote_whole(" · ".join(parts))], Emphasis.NOTE)
 
 
-def _list_all_checks(fault_runs: Sequence[FaultRun], *, for_programs: bool) -> list[Item]:
+def _list_all_checks(fault_runs: Sequence[FaultRun]) -> list[Item]:
     """Return one fault's checklist in full. Several faults each get a shorter one under their name, the worst first."""
     if len(fault_runs) == 1:
-        return list_checks(fault_runs[0], explains_met=True, for_programs=for_programs)
+        return list_checks(fault_runs[0], explains_met=True)
     worst_first = list(STATES)
     items = []
     for fault_run in sorted(fault_runs, key=lambda fault_run: worst_first.index(fault_run.exit)):
-        checks = list_checks(fault_run, explains_met=False, for_programs=for_programs)
+        checks = list_checks(fault_run, explains_met=False)
         items.append(Item(Styled(fault_run.fault.name, bold=True), checks, TONES[fault_run.exit]))
     return items
 
@@ -448,10 +446,10 @@ def _describe_load(load: FaultLoad) -> str:
     return _("{threads} usuarios a la vez; cada fallo empieza a los {before} s.", threads=load.threads, before=before)
 
 
-def build_progress(fault_run: FaultRun, *, for_programs: bool) -> Document:
-    """Return what is printed as soon as a fault has ended. With `for_programs`, it has the lines that scripts parse."""
+def build_progress(fault_run: FaultRun) -> Document:
+    """Return what is printed as soon as a fault has ended."""
     details = [
-        *list_figure_lines(fault_run, for_programs=for_programs),
+        *list_figure_lines(fault_run),
         *finding_texts.format_findings(get_diagnoses(fault_run)),
     ]
     value_counts = build_value_section(fault_run.summary.get("count_by"))

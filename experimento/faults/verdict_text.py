@@ -24,7 +24,6 @@ from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
     count_partly_read,
-    describe_observed,
     describe_served_counts,
     explain_added_answers,
     explain_possible_rise,
@@ -81,12 +80,10 @@ SHORTFALLS = {
 }
 
 
-def list_checks(
-    fault_run: FaultRun, *, explains_met: bool, for_programs: bool = False, has_requirements: bool = True
-) -> list[Item]:
+def list_checks(fault_run: FaultRun, *, explains_met: bool, has_requirements: bool = True) -> list[Item]:
     """Return the lines that justify a fault's verdict, each with its ✓, ✕ or ≈.
 
-    `explains_met` gives the met requirements a reason too. `for_programs` keeps the lines that scripts parse.
+    `explains_met` gives the met requirements a reason too.
     Without `has_requirements`, only the other lines are returned.
     """
     result = fault_run.result
@@ -98,9 +95,7 @@ def list_checks(
         checks += _mark_unsure(summary.get("problems", ()))
     checks += _list_condition_checks(fault_run, result)
     for requirement in summary.get("requirements", []) if has_requirements else ():
-        checks.append(
-            _build_requirement_check(requirement, summary, explains_met=explains_met, for_programs=for_programs)
-        )
+        checks.append(_build_requirement_check(requirement, summary, explains_met=explains_met))
 
     doubts = _mark_unsure(_iter_doubts(fault_run, result))
     doubts_decide = fault_run.exit is Exit.INCONCLUSIVE
@@ -177,15 +172,11 @@ def _list_condition_checks(fault_run: FaultRun, result: FaultResult) -> list[Ite
     return [Item(verdict, tone=tone)]
 
 
-def _build_requirement_check(
-    item: RequirementResult, summary: Summary, *, explains_met: bool, for_programs: bool
-) -> Item:
+def _build_requirement_check(item: RequirementResult, summary: Summary, *, explains_met: bool) -> Item:
     """Return a line such as "✓ lost==0: met · observed: 0", with its reason below."""
     verdict = Verdict(item["verdict"])
     needs_reason = explains_met or verdict is not Verdict.MET
     sentences = list_reasons(item, summary) if needs_reason else []
-    if for_programs:  # scripts parse a line that ends with the verdict, so the value gets its own
-        return Item(f"{item['text']}: {verdict.text}", [*sentences, describe_observed(item)], Tone(verdict))
     return Item(build_requirement_title(item), sentences, Tone(verdict))
 
 
@@ -410,17 +401,17 @@ def count_deciding_repetitions(fault_runs: Sequence[FaultRun]) -> int | None:
     return max(totals, default=None)
 
 
-def list_detection_lines(played: FaultRun, *, for_programs: bool = True) -> list[str]:
+def list_detection_lines(played: FaultRun) -> list[str]:
     """Return lines such as "Misses: 0 of 72" for a repeated fault, and "Masking: 100 %" if that is required."""
     summary = played.summary
-    rows = list_measured_rows(summary, for_programs=for_programs) if has_fault_figures(summary) else []
+    rows = list_measured_rows(summary) if has_fault_figures(summary) else []
     return [f"{title}: {text}" for title, text in rows]
 
 
-def list_figure_lines(fault_run: FaultRun, *, for_programs: bool = True) -> list[str]:
+def list_figure_lines(fault_run: FaultRun) -> list[str]:
     """Return the lines under a fault's summary line. Every injected fault has its time without service."""
     if has_fault_figures(fault_run.summary):
-        return list_detection_lines(fault_run, for_programs=for_programs)
+        return list_detection_lines(fault_run)
     return [f"{title}: {text}" for title, text in list_outage_rows(fault_run.summary)]
 
 

@@ -270,7 +270,7 @@ def describe_more_reasons(more: MoreReasons) -> str:
 
 
 def describe_requirement_verdict(item: RequirementResult) -> str:
-    """Return a verdict with the outage size that it holds against, in the short form that programs may parse."""
+    """Return a verdict with the outage size that it holds against, in a few words."""
     verdict = Verdict(item["verdict"]).text
     if not item["groups"]:
         return verdict

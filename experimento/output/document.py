@@ -174,7 +174,6 @@ class Table:
     align: str = "<"  # `<`, `>` or `^` for each column; the last one repeats
     widths: Sequence[int] = ()  # fixed terminal widths, including the gaps; empty: fit the content
     is_prose: bool = False  # cells hold sentences: they wrap, and a phone shows each row as a list
-    is_boxed: bool = False  # a pipe gets it with a frame, as in a release whose output scripts may read
     minor: Collection[int] = ()  # indexes of the columns that a phone hides, and a terminal if they do not fit
 
     @property

@@ -32,7 +32,6 @@ from experimento.output.document import (
 WIDE = 1_000  # columns when output is not a terminal, so that scripts get untruncated lines
 Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
-_WIDEST_CELL = 80  # columns of a boxed table's cell, beyond which it continues on the next line
 _GAP = "  "  # between the columns of a table
 # A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
 _COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento|\S*celery -A|\S*flask --app) .*"
@@ -221,8 +220,6 @@ def _render_container(block: Block, paint: Paint, width: int) -> list[str]:
 
 def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
     """Align the columns, wrapping the widest cells if needed. If that is not enough, list each row's cells."""
-    if table.is_boxed and width >= WIDE:
-        return _draw_boxed_table(table)
     rows = [[render_text(cell, paint) for cell in row] for row in (table.titles, *table.rows)]
     if table.widths and sum(table.widths) <= width:
         return [_join_cells(row, table.widths, table.alignments, "") for row in rows]
@@ -242,17 +239,6 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
         for row in rows
         for line in zip_longest(*map(_fill, row, widths), fillvalue="")
     ]
-
-
-def _draw_boxed_table(table: Table) -> list[str]:
-    screen = make_literal_console(width=WIDE, color_system=None)
-    rich_table = to_rich_table(table)
-    for column in rich_table.columns:
-        column.max_width = _WIDEST_CELL
-        column.overflow = "fold"
-    with screen.capture() as capture:
-        screen.print(rich_table)
-    return capture.get().splitlines()
 
 
 def _drop_minor_columns(table: Table) -> Table:

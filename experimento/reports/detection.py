@@ -25,7 +25,6 @@ from experimento.judgement.wording import (
     describe_interval,
     describe_served_counts,
     explain_added_answers,
-    format_latency,
     lacks_work_times,
 )
 from experimento.runs.detection import OwnFaults
@@ -43,13 +42,13 @@ _SOURCES = {
 }
 
 
-def list_detection_rows(summary: Summary, *, for_programs: bool = False) -> list[tuple[str, str]]:
+def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return the title and text of each figure on masking and detection; empty for a run without a fault."""
-    return [*list_measured_rows(summary, for_programs=for_programs), *list_method_rows(summary)]
+    return [*list_measured_rows(summary), *list_method_rows(summary)]
 
 
-def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[tuple[str, str]]:
-    """Return what was observed. With `for_programs`, times and misses have their intervals, as scripts parse them."""
+def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
+    """Return what was observed."""
     rows = []
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
@@ -68,7 +67,7 @@ def list_measured_rows(summary: Summary, *, for_programs: bool = False) -> list[
             of_total = _("{n} de {total}", n=count(masked["noticed"]), total=repetitions)
             rows.append((_("Repeticiones que llegaron a un cliente"), of_total))
     if detection := summary.get("detection"):
-        rows += _iter_detection_rows(detection, for_programs=for_programs)
+        rows += _iter_detection_rows(detection)
     return [*rows, *list_outage_rows(summary)]
 
 
@@ -128,11 +127,10 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     return [*rows, (_("Fases"), _describe_phases(detection))]
 
 
-def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterator[tuple[str, str]]:
+def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
     failures = detection["failures"]
     misses = detection["misses"]
     alarms = detection["false_alarms"]
-    format_times = _format_times_with_intervals if for_programs else _format_report_times
     if detection["stopped"]:
         yield _("Experimento incompleto"), detection["stopped"]
     if own := detection.get("own"):
@@ -143,13 +141,12 @@ def _iter_detection_rows(detection: Detection, *, for_programs: bool) -> Iterato
         why = _(BUFFERED) if own["is_buffered"] else _("no se sabe a qué fallo responde cada alarma")
         yield _("Tiempo de detección"), _("no se midió, porque {why}", why=why)
     if failures["percentiles"]:
-        yield _("Tiempo de detección"), format_times(failures)
+        yield _("Tiempo de detección"), _format_report_times(failures)
     if detection["recoveries"]["percentiles"]:
-        yield _("Detección de la recuperación"), format_times(detection["recoveries"])
+        yield _("Detección de la recuperación"), _format_report_times(detection["recoveries"])
     if misses["ratio"] is not None:
         of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-        interval = f" ({describe_interval(misses['low'], misses['high'])})" if for_programs else ""
-        yield _("Fallos no detectados"), of_total + interval
+        yield _("Fallos no detectados"), of_total
     if late := detection.get("late"):
         yield _("Alarmas que llegaron tarde"), count(late)
     if alarms["per_hour"] is not None:
@@ -201,19 +198,6 @@ def _format_report_times(times: ReportTimes) -> str:
     extremes = {"shortest": format_duration(times["shortest"]), "longest": format_duration(times["longest"])}
     percentiles = (f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items())
     return " · ".join([_("de {shortest} a {longest}", **extremes), *percentiles])
-
-
-def _format_times_with_intervals(times: ReportTimes) -> str:
-    """Format each percentile with its interval. A dash stands for a lower bound that the sample does not give."""
-    parts = [
-        f"{rank} {format_latency(figures['value'])} "
-        f"[{'—' if figures['low'] == 0 else format_latency(figures['low'])}; {format_latency(figures['high'])}]"
-        for rank, figures in times["percentiles"].items()
-    ]
-    if times["seen"]:
-        longest = format_latency(None if times["missed"] else times["longest"])
-        parts.append(_("de {shortest} a {longest}", shortest=format_duration(times["shortest"]), longest=longest))
-    return " · ".join(parts)
 
 
 def format_percentile(figures: Percentile) -> str:

@@ -54,7 +54,7 @@ from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
-from experimento.stats.metrics import Metric, MetricKind, find_metric
+from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.verdict import Verdict
 
 EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}
@@ -63,28 +63,27 @@ _RANKS = ("p50", "p90", "p99", "max")  # the page has room for more
 _quote = partial(Untrusted, limit=MAX_MESSAGE_LENGTH)
 
 
-def build_document(summary: Summary, *, for_programs: bool = False, for_terminal: bool = False) -> Document:
-    """Return the report. With `for_programs`, requirements and detection times are the lines that scripts parse.
+def build_document(summary: Summary, *, for_terminal: bool = False) -> Document:
+    """Return the report.
 
     A terminal shows the verdict last, so `for_terminal` puts the cause of a failure apart from it, on the first line.
     """
     cause = Paragraph([*map(_quote, wording.describe_cause(summary))], Emphasis.ALARM)
-    answer = _build_answer(summary, for_programs=for_programs)
+    answer = _build_answer(summary)
     opening: Document = [cause, answer] if for_terminal else [replace(answer, blocks=[cause, *answer.blocks])]
     provenance_rows = list_provenance_rows(summary["run"])
     provenance = Section(_("Con qué se hizo"), [Facts([(title, _quote(text)) for title, text in provenance_rows])])
     if summary["run"]["plan"].get("no_load"):
-        detection = _build_detection(summary, for_programs=for_programs)
-        return [*opening, detection, provenance, OnPage([], [_build_warnings(summary)])]
+        return [*opening, _build_detection(summary), provenance, OnPage([], [_build_warnings(summary)])]
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
-    sums = _describe_accounting(summary, for_programs=for_programs)
+    sums = _describe_accounting(summary)
     availability = run_page.build_availability(
         summary, get_service_target(summary), describe_error_budget(summary), is_answers_only=is_answers_only(summary)
     )
     return [
         *opening,
         Section(_("Causas y remedios"), [Bullets(findings)]),
-        _build_detection(summary, for_programs=for_programs),
+        _build_detection(summary),
         OnPage(availability, [Paragraph([*sums, *_describe_availability(summary)])]),
         *build_value_section(summary.get("count_by")),
         _build_timeline(summary),
@@ -104,8 +103,7 @@ render_markdown = MARKUP_RENDERERS["markdown"]
 
 def render_text(summary: Summary, paint: Paint = plain, width: int = terminal.WIDE) -> str:
     """Render the report for a terminal of `width` columns, or by default for a pipe. The verdict comes last."""
-    document = build_document(summary, for_programs=width >= terminal.WIDE, for_terminal=True)
-    return terminal.render(document, paint, width)
+    return terminal.render(build_document(summary, for_terminal=True), paint, width)
 
 
 def print_report(summary: Summary) -> None:
@@ -113,12 +111,9 @@ def print_report(summary: Summary) -> None:
     click.echo(render_text(summary, terminal.make_painter(), terminal.measure_width()), nl=False)
 
 
-def _build_answer(summary: Summary, *, for_programs: bool) -> Answer:
+def _build_answer(summary: Summary) -> Answer:
     quotations = wording.list_quotations(summary)
-    results = [
-        _format_requirement_line(item, quotations) if for_programs else build_requirement_item(item, quotations)
-        for item in summary["requirements"]
-    ]
+    results = [build_requirement_item(item, quotations) for item in summary["requirements"]]
     results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in _list_unmentioned_gaps(summary)]
     content: Document = [
         OnPage(
@@ -197,14 +192,6 @@ def build_requirement_title(item: RequirementResult) -> Text:
     return [Styled(item["text"], code=True), ": ", verdict, " · ", wording.describe_observed(item)]
 
 
-def _format_requirement_line(item: RequirementResult, quotations: Sequence[str]) -> Item:
-    """Return the line that scripts parse. Its reason has the counts, so only a time needs its value on another line."""
-    reason = wording.format_inline_reason(item["reason"], quotations)
-    verdict = f"{item['text']}: {wording.describe_requirement_verdict(item)}"
-    details = [wording.describe_observed(item)] if item["kind"] == MetricKind.TIME.value else []
-    return Item([Marked(Tone(item["verdict"]), verdict), " (", _quote_reason(item, reason), ")"], details)
-
-
 def _quote_reason(item: RequirementResult, reason: str) -> Text:
     return _quote(reason) if find_metric(item["subject"]).of_monitor else reason  # only these can quote another program
 
@@ -223,10 +210,10 @@ def _list_alarms(summary: Summary) -> list[str]:
     ]
 
 
-def _build_detection(summary: Summary, *, for_programs: bool) -> Section:
+def _build_detection(summary: Summary) -> Section:
     detection = summary.get("detection")
     title = _quote(_("Detección del fallo «{name}»", name=detection["fault"])) if detection else _("Durante el fallo")
-    rows = [(name, _quote(text)) for name, text in list_detection_rows(summary, for_programs=for_programs)]
+    rows = [(name, _quote(text)) for name, text in list_detection_rows(summary)]
     return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary))])
 
 
@@ -406,15 +393,11 @@ def describe_error_budget(summary: Summary) -> str | None:
     return _("Presupuesto de errores: fallos {spent}, permitidos {allowed}", spent=failures, allowed=count(allowed))
 
 
-def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> list[str]:
-    """Return the lines that add up the requests. Those `for_programs` always have the same terms."""
-
-    def select_terms(counts: Mapping[str, int | None]) -> Mapping[str, int | None]:
-        return counts if for_programs else wording.omit_misleading_zeros(counts, summary)
-
+def _describe_accounting(summary: Summary) -> list[str]:
+    """Return the lines that add up the requests."""
     requests: Mapping[str, Any] = summary["requests"]  # indexed by the keys of the title table
     accounting = summary["accounting"]
-    outcomes = select_terms(wording.count_outcomes_by_title(requests))
+    outcomes = wording.omit_misleading_zeros(wording.count_outcomes_by_title(requests), summary)
     parts = [f"{title.lower()} {count(number)}" for title, number in outcomes.items()]
     lines = [_("Peticiones: {total} = {parts}", total=count(requests["intended"]), parts=" + ".join(parts))]
     if is_answers_only(summary):
@@ -427,7 +410,7 @@ def _describe_accounting(summary: Summary, *, for_programs: bool = False) -> lis
         for name, title in titles.items()
         if accounting["cut"] or name != "cut"
     }
-    parts = [f"{title} {count(number)}" for title, number in select_terms(ends).items()]
+    parts = [f"{title} {count(number)}" for title, number in wording.omit_misleading_zeros(ends, summary).items()]
     values = {"total": count(accounting["accepted"]), "parts": " + ".join(parts)}
     if "experiment" in summary["run"]["plan"]:
         lines.append(_("Peticiones aceptadas: {total} = {parts}", **values))

@@ -93,6 +93,8 @@ def test_measured_detection_times_agree_with_the_period_and_threshold(terminal, 
     options = ("--repeat", 8, "--seed", 5, "--require", "detection_p50<60s", "--require", "misses==0")
     done = terminal.experimento("faults", "run", "crash", "--experiment", describe(service, FAULT + LOG), *options)
     assert done.returncode == Exit.MET, done.stdout
+    assert "Fallos no detectados: 0 de 8\n" in done.stdout
+    assert "✓ misses==0: cumple · observado: 0" in done.stdout
     (folder,) = terminal.runs.iterdir()
     (row,) = read(folder / "faults.json")["faults"]
     run = (folder / row["report"]).parent

@@ -32,15 +32,15 @@ from experimento.proof.model.row import CrashRow
 from experimento.proof.wording import ABSENT
 
 
-def build_comparison(before: DiagnosisReport, report: DiagnosisReport, *, is_brief: bool) -> Section:
+def build_comparison(before: DiagnosisReport, report: DiagnosisReport) -> Section:
     tables: list[Block] = [*_tabulate_changes(before, report)]
     crashes = crash_table.tabulate_changed_crashes(before.crash_rows, report.crash_rows)
     if crashes.rows and not report.is_errors_only:
         folded = Details(_("Caídas cuyo resultado cambió"), [crashes])
-        tables.append(OnPage([folded], [] if is_brief else [crashes]))
+        tables.append(OnPage([folded]))
     if (errors := error_text.tabulate_changed_errors(before.error_rows, report.error_rows)).rows:
         folded = Details(_("Errores cuyo resultado cambió"), [errors])
-        tables.append(OnPage([folded], [] if is_brief else [errors]))
+        tables.append(OnPage([folded]))
     title = _("Antes y después · comparado con el diagnóstico del {time}", time=format_time(before))
     return Section(title, tables or [Paragraph([_("No cambió nada.")])])
 
@@ -68,7 +68,7 @@ def _tabulate_changes(before: DiagnosisReport, after: DiagnosisReport) -> list[T
 
 
 def make_table(titles: Sequence[str], rows: Iterable[Iterable[str]]) -> Table:
-    return Table(titles, [[*map(Untrusted, row)] for row in rows], is_prose=True, is_boxed=True)
+    return Table(titles, [[*map(Untrusted, row)] for row in rows], is_prose=True)
 
 
 def _format_state(report: DiagnosisReport, other: DiagnosisReport, cause: Diagnosis, *, was_predicted: bool) -> str:

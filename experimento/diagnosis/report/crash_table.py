@@ -42,15 +42,10 @@ LONGEST_CELL = 2_000  # characters of a cell
 _MAX_NAMED_CRASHES = 3  # that have no result for one reason
 
 
-def tabulate_crashes(rows: Sequence[CrashRow], *, is_text: bool = False) -> Table:
-    """Return the table "Task | Step | Crash | Result | Cause", with a row for each crash.
-
-    With `is_text`, a step is short, and each effect has its own line.
-    """
-    list_cells = _list_short_cells if is_text else _list_full_cells
-    separator = "\n" if is_text else " "
-    cells = [[*list_cells(row.point), describe_outcome(row, separator), link_causes(row)] for row in rows]
-    return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
+def tabulate_crashes(rows: Sequence[CrashRow]) -> Table:
+    """Return the table "Task | Step | Crash | Result | Cause", with a row for each crash."""
+    cells = [[*_list_full_cells(row.point), describe_outcome(row), link_causes(row)] for row in rows]
+    return Table((*_list_point_titles(), _("Resultado"), _("Causa")), cells, is_prose=True)
 
 
 def tabulate_notable_crashes(rows: Sequence[CrashRow]) -> Document:
@@ -76,13 +71,13 @@ def tabulate_changed_crashes(before: Sequence[CrashRow], after: Sequence[CrashRo
     for point, outcome in later.items():
         if point in earlier and earlier[point] != outcome:
             rows.append([*map(Untrusted, point), quote_outcome(earlier[point]), quote_outcome(outcome)])
-    return Table((*_list_point_titles(), _("Antes"), _("Después")), rows, is_prose=True, is_boxed=True)
+    return Table((*_list_point_titles(), _("Antes"), _("Después")), rows, is_prose=True)
 
 
-def build_overlaps(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
+def build_overlaps(rows: Sequence[CrashRow]) -> Document:
     """Return the section "3 overlaps (effect twice: 1, no harm: 2)", with "Task | Hold | Second run | Result".
 
-    With `is_brief`, the table of the text formats leaves out the harmless overlaps.
+    The table of the text formats leaves out the harmless overlaps.
     """
     if not rows:
         return []
@@ -90,7 +85,7 @@ def build_overlaps(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
     def tabulate(shown: Sequence[CrashRow], list_cells: Callable[[CrashPoint], Iterable[Text]]) -> Document:
         cells = [[*list_cells(row.point), Marked(choose_tone(row), describe_outcome(row))] for row in shown]
         titles = (_("Tarea"), _("Pausa"), _("Segunda ejecución"), _("Resultado"))
-        return [Table(titles, cells, is_prose=True, is_boxed=not is_brief)] if cells else []
+        return [Table(titles, cells, is_prose=True)] if cells else []
 
     notable_rows = [row for row in rows if not is_harmless(row)]
     harmless = len(rows) - len(notable_rows)
@@ -99,7 +94,7 @@ def build_overlaps(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
     title = f"{total} ({', '.join(counts)})"
 
     on_page = tabulate(rows, _list_full_cells)
-    as_text = tabulate(notable_rows, _list_short_cells) if is_brief else on_page
+    as_text = tabulate(notable_rows, _list_short_cells)
     return [Section(title, [OnPage(on_page, as_text)])]
 
 
@@ -199,15 +194,15 @@ def _list_short_cells(point: CrashPoint) -> list[Text]:
     return [*map(Untrusted, cells)]
 
 
-def describe_outcome(row: CrashRow, separator: str = " ", *, is_whole: bool = True) -> Text:
-    """Return the cell "Result": the outcome, its effects and marks such as "· accepted: …", joined by `separator`.
+def describe_outcome(row: CrashRow, *, is_whole: bool = True) -> Text:
+    """Return the cell "Result": the outcome, its effects and marks such as "· accepted: …".
 
     Without `is_whole`, it names only the first few effects.
     """
     outcome = format_outcome(row, is_whole=is_whole)
-    lines = outcome.replace("\n", " ", 1).split("\n")  # the first effect stays on the outcome's line
+    lines = outcome.split("\n")
     lines += [f"· {mark}" for mark in (*list_accepted(row), *list_sharing_notes(row))]
-    return join(separator, map(quote_outcome, lines))
+    return join(" ", map(quote_outcome, lines))
 
 
 def quote_outcome(outcome: str) -> Text:

@@ -57,15 +57,14 @@ _CONSEQUENCES = {
 }
 
 
-def build_errors(rows: Sequence[CrashRow], *, is_brief: bool) -> Document:
-    """Return the section of the injected errors. With `is_brief`, the text formats only count the harmless ones."""
+def build_errors(rows: Sequence[CrashRow]) -> Document:
+    """Return the section of the injected errors. The text formats only count the harmless ones."""
     if not rows:
         return []
     notable = _tabulate_notable_errors(rows)
     remarks = Paragraph(list(_list_remarks(rows)), Emphasis.NOTE)
-    on_page = [*notable, remarks, Details(_("Tabla de todos los errores"), [_tabulate_errors(rows, " ")])]
-    as_text = notable if is_brief else [_tabulate_errors(rows, "\n")]
-    return [Section(_summarize_errors(rows), [OnPage(on_page, [*as_text, remarks])])]
+    on_page = [*notable, remarks, Details(_("Tabla de todos los errores"), [_tabulate_errors(rows)])]
+    return [Section(_summarize_errors(rows), [OnPage(on_page, [*notable, remarks])])]
 
 
 def _summarize_errors(rows: Sequence[CrashRow]) -> str:
@@ -77,9 +76,9 @@ def _summarize_errors(rows: Sequence[CrashRow]) -> str:
     return f"{total} ({counts})"
 
 
-def _tabulate_errors(rows: Sequence[CrashRow], separator: str) -> Table:
-    cells = [[*_list_cells(row.point), describe_outcome(row, separator), link_causes(row)] for row in rows]
-    return Table((*_list_titles(), _("Resultado"), _("Causa")), cells, is_prose=True, is_boxed=True)
+def _tabulate_errors(rows: Sequence[CrashRow]) -> Table:
+    cells = [[*_list_cells(row.point), describe_outcome(row), link_causes(row)] for row in rows]
+    return Table((*_list_titles(), _("Resultado"), _("Causa")), cells, is_prose=True)
 
 
 def _tabulate_notable_errors(rows: Sequence[CrashRow]) -> Document:
@@ -128,7 +127,7 @@ def tabulate_changed_errors(before: Sequence[CrashRow], after: Sequence[CrashRow
         outcome = name_error_outcome(row)
         if earlier.get(key, outcome) != outcome:
             cells.append([*_list_cells(row.point), earlier[key], outcome])
-    return Table((*_list_titles(), _("Antes"), _("Después")), cells, is_prose=True, is_boxed=True)
+    return Table((*_list_titles(), _("Antes"), _("Después")), cells, is_prose=True)
 
 
 def _index_errors(rows: Sequence[CrashRow]) -> dict[Hashable, CrashRow]:

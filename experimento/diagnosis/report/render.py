@@ -110,7 +110,7 @@ def build_document(
 
 
 def print_text(screen: Console, report: DiagnosisReport, before: DiagnosisReport | None) -> None:
-    """Print the report, wrapped to the screen's width. A pipe gets whole lines and every crash."""
+    """Print the report, wrapped to the screen's width. A pipe gets whole lines."""
     paint = terminal.make_painter() if screen.is_terminal else terminal.plain
     screen.file.write(render_text(report, before, paint, screen.width))
     screen.file.flush()
@@ -122,9 +122,8 @@ def render_text(
     paint: terminal.Paint = terminal.plain,
     width: int = terminal.WIDE,
 ) -> str:
-    """Return the report as text. It is brief in a terminal and with `--severity high`; otherwise it is whole."""
-    is_brief = width < terminal.WIDE or report.is_high_only
-    return terminal.render(build_document(report, before, is_brief=is_brief, scrolls=True), paint, width)
+    """Return the report as text."""
+    return terminal.render(build_document(report, before, scrolls=True), paint, width)
 
 
 def render_page(report: DiagnosisReport, before: DiagnosisReport | None) -> str:
@@ -303,12 +302,12 @@ def _build_details(
     ends_with_findings = _ends_with_findings(report, is_brief=is_brief)
 
     # What each fault did.
-    yield from _build_crashes(report, is_brief=is_brief)
-    yield from error_text.build_errors(report.error_rows, is_brief=is_brief)
-    yield from crash_table.build_overlaps(report.overlap_rows, is_brief=is_brief)
+    yield from _build_crashes(report)
+    yield from error_text.build_errors(report.error_rows)
+    yield from crash_table.build_overlaps(report.overlap_rows)
     faults = _build_faults_under_load(report)
     if before:
-        yield build_comparison(before, report, is_brief=is_brief)
+        yield build_comparison(before, report)
         yield OnPage([faults], [])  # the comparison has the same figures
     else:
         yield OnPage([faults], [faults])
@@ -334,7 +333,7 @@ def _build_details(
     yield OnPage([Details(_("Ajustes registrados"), [settings] if settings.rows else [])])
 
 
-def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
+def _build_crashes(report: DiagnosisReport) -> Document:
     """Return the section "12 crashes (…)": a drawing and a table for the page, and a table for the text formats."""
     rows = report.crash_rows
     if report.is_errors_only or not rows:
@@ -350,10 +349,7 @@ def _build_crashes(report: DiagnosisReport, *, is_brief: bool) -> Document:
         table = Details(_("Tabla de todas las caídas"), [table])
     on_page = [*drawing, remarks, table]
 
-    if is_brief:
-        as_text = [*crash_table.tabulate_notable_crashes(rows), remarks]
-    else:
-        as_text = [crash_table.tabulate_crashes(rows, is_text=True), remarks]
+    as_text = [*crash_table.tabulate_notable_crashes(rows), remarks]
     return [Section(crash_table.summarize_crashes(rows), [OnPage(on_page, as_text)])]
 
 
@@ -371,7 +367,7 @@ def _build_faults_under_load(report: DiagnosisReport) -> Section:
         requests = [count(proof.counts.get(outcome, 0)) for outcome in columns]
         rows.append([fault, *requests])
     titles = [_(COLUMNS[outcome]) for outcome in columns]
-    table = Table((_("Fallo"), *titles), rows, is_boxed=True)
+    table = Table((_("Fallo"), *titles), rows)
     return Section(_("Peticiones durante cada fallo"), [table] if rows else [])
 
 

@@ -126,11 +126,6 @@ def test_a_sentence_keeps_its_code_spans_and_escapes_the_rest():
     assert markdown.render(document) == "`a_b` &#60;i&#62; &#96;c&#124;d&#96;\n"
 
 
-def test_a_boxed_table_has_its_frame_only_in_a_pipe():
-    document = [Table(["a"], [["b"]], is_boxed=True)]
-    assert ("│ b │" in terminal.render(document), terminal.render(document, width=80)) == (True, "a\nb\n")
-
-
 def test_a_growing_line_wraps_between_words(monkeypatch, capsys):
     monkeypatch.setattr(terminal, "measure_width", lambda: 12)
     line = terminal.GrowingLine()

@@ -136,7 +136,7 @@ def test_the_mails_of_refused_orders_are_unexpected(place, tmp_path, tcp_url):
         worker.terminate()
         worker.wait()
     assert code == Exit.NOT_MET, output
-    assert f"unexpected==0: no cumple ({mails.read_text().count('False')}, comprobado id por id)" in output
+    assert f"unexpected==0: no cumple · observado: {mails.read_text().count('False')}" in output
 
 
 @pytest.mark.parametrize("path", ["/", "/api", "/status/"])

@@ -10,7 +10,7 @@ import pytest
 from comun.i18n.language import use_language
 from comun.messages import Status
 from experimento.reports import formats
-from experimento.reports.run_report import list_brief_lines, render_text
+from experimento.reports.run_report import list_brief_lines
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import add_later_ends, read_run
 from experimento.runs.trails import Trail
@@ -95,8 +95,7 @@ def test_late_answers_name_their_queue_first_and_nothing_seems_to_deny_them(hop,
     text, page = (formats.render(summary, form) for form in ("text", "html"))
     assert list_brief_lines(summary)[0] == text.splitlines()[0] == cause
     assert page.index("<h1") < page.index(cause) < page.index("168 of 300 served") < page.index("a warning")
-    assert "Unanswered 0" in text  # a script may parse this sum
-    for report in (render_text(summary, width=100), "\n".join(list_brief_lines(summary)), page):
+    for report in (text, "\n".join(list_brief_lines(summary)), page):
         assert "Answers after the deadline of 30\u202fs: 132" in report
         assert "Unanswered" not in report
         assert "few independent" not in report

@@ -58,10 +58,8 @@ def test_a_good_run_is_met() -> None:
     assert verdicts(summary) == {"service>=99%": "met", "lost==0": "met"}
     assert (summary["verdict"], summary["exit"]) == ("met", Exit.MET)
     assert summary["service"]["good"] == summary["service"]["total"] == 1000
-    assert "service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10\u202fms (" in formats.render(
-        summary, "text"
-    )
-    assert "más de 2 peticiones seguidas: una caída rara, de más de 10\u202fms," in formats.render(summary, "html")
+    for form in ("text", "html"):
+        assert "más de 2 peticiones seguidas: una caída rara, de más de 10\u202fms," in formats.render(summary, form)
 
 
 def test_requests_with_unknown_outcomes_do_not_refute_a_requirement() -> None:
@@ -211,9 +209,8 @@ def test_every_requirement_is_printed_with_its_measured_value(requests: int) -> 
     service, latency, end_to_end, _lost, _masked = summary["requirements"]
     times = [format_duration(item["observed"]) for item in (latency, end_to_end)]
     values = [percent(service["observed"]), *times, "0", "—"]
-    for text in ("\n".join(list_brief_lines(summary)), render_text(summary, width=200)):
+    for text in ("\n".join(list_brief_lines(summary)), render_text(summary)):
         assert re.findall("observado: (.*)", text) == values
-    assert re.findall("observado: (.*)", render_text(summary)) == times  # in a pipe, the other reasons have the counts
 
 
 def test_an_answer_after_the_deadline_counts_as_reported_but_not_as_served() -> None:
@@ -321,7 +318,9 @@ def test_a_run_that_may_stop_early_is_decided_by_the_sequential_test() -> None:
     assert stopped["verdict"] == "met"
     assert stopped["requirements"][0]["decided_after"] == 447
     assert "prueba secuencial tras 447 peticiones" in stopped["requirements"][0]["reason"]
-    assert "cumple, frente a cortes de hasta una petición o 5\u202fms (" in formats.render(stopped, "text")
+    assert "dos peticiones seguidas: una caída rara, de más de 5\u202fms," in formats.render(
+        stopped, "text"
+    )
     too_early = judged(make_run(440, sequential=True, planned=1000), "service>=99%")
     assert too_early["verdict"] == "inconclusive"  # 440 of a fixed run would do; not if one may look at any time
     to_the_end = judged(make_run(440, sequential=True, planned=440), "service>=99%")

@@ -171,10 +171,11 @@ def test_unknown_outcomes_show_no_refutation_and_no_outage(cause, size, requirem
 
 
 @pytest.mark.parametrize("failed", [range(60, 90), [*range(30, 45), *range(120, 135)]])
-def test_piped_and_brief_reasons_are_short_sentences(failed):
+def test_whole_and_brief_reasons_are_short_sentences(failed):
     summary = judged(make_run(200, fails=lambda number: number in failed), "p95<500ms")
-    for text in (formats.render(summary, "text"), "\n".join(list_brief_lines(summary))):
-        (reason,) = re.findall(r"≈ p95<500ms: no concluyente \((.*)\)$", text, re.MULTILINE)
+    (whole,) = re.findall(r"≈ p95<500ms: no concluyente · .*\n +(.*)", formats.render(summary, "text"))
+    (brief,) = re.findall(r"≈ p95<500ms: no concluyente \((.*)\)\n", "\n".join(list_brief_lines(summary)))
+    for reason in (whole, brief):
         assert max(len(sentence.split(" ")) for sentence in reason.split(". ")) <= 20
         assert reason.count("equivale") <= 1
 
@@ -182,8 +183,8 @@ def test_piped_and_brief_reasons_are_short_sentences(failed):
 def test_a_missing_lower_bound_is_no_figure():
     run = replace(make_run(50), observations=SimulatedMonitor().observe(3, poll=100_000))
     text = formats.render(judged(run, "detection_p95<5s"), "text")
-    assert "[—; ∞]" in text
-    assert "[0;" not in text
+    assert "Detección, p95: 2,60\u202fs; el valor real puede ser mayor" in text
+    assert "entre 0\u202fs" not in text
 
 
 def test_a_gap_that_explains_a_requirement_is_said_once():

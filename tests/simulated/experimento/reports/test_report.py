@@ -166,7 +166,7 @@ def test_outside_text_cannot_break_the_lists_and_tables_of_the_markdown() -> Non
     assert {line.count("|") for line in text.splitlines() if line.startswith("|")} == {7}
 
 
-def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_released_line() -> None:
+def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_same() -> None:
     result = summary(make_run(1_000))
     screen = render_text(result, width=80)
     assert max(len(line) for line in screen.splitlines() if " experimento load " not in line) <= 80
@@ -174,7 +174,7 @@ def test_a_terminal_gets_the_verdict_last_in_plain_words_and_a_pipe_gets_the_rel
     assert "✓ service>=99%: cumple · observado: 100 % 1 000 de 1 000 servidas" in verdict
     assert "Supone que nunca fallan más de 2 peticiones seguidas" in verdict
     assert verdict.endswith("✓ lost==0: cumple · observado: 0 Ninguna, comprobado id por id.")
-    assert "  ✓ service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10" in render_text(result)
+    assert render_text(result).split() == screen.split()
 
 
 @pytest.mark.parametrize("name", RUNS)
@@ -247,7 +247,7 @@ def test_the_terminal_shows_accounting_both_availabilities_and_the_verdict_last(
     assert "Disponibilidad del servicio: 100 % [99,63 %; 100 %] (atendidas a tiempo)" in text
     assert "configurado al 90 %" in text
     assert "Aviso: el generador fue el límite" in text
-    line = "✓ service>=99%: cumple, frente a cortes de hasta 2 peticiones o 10 ms (1 000 de 1 000 servidas"
+    line = "✓ service>=99%: cumple · observado: 100 %\n    1 000 de 1 000 servidas"
     assert f"\nVeredicto: Cumple\n  {line}" in text
 
 

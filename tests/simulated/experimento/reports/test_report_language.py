@@ -83,8 +83,9 @@ def test_a_verdict_reads_as_an_english_engineer_would_write_it(made: dict[str, d
     told = made["met"]["text"].replace("\u202f", " ")
     assert "Requests: 1,000 = accepted 1,000 + refused by the service 0" in told
     assert "Verdict: Met\n" in told
-    held = "met, against outages of up to 2 requests or 10 ms"
-    assert f"✓ service>=99%: {held} (1,000 of 1,000 served; with 95% confidence, between 99.63% and 100%)" in told
+    assert "✓ service>=99%: met · observed: 100%\n" in told
+    assert "1,000 of 1,000 served; with 95% confidence, between 99.63% and 100%.\n" in told
+    assert "met, against outages of up to 2 requests or 10\u202fms" in made["met"]["junit"]
     assert "“callcenter” ended 5 times (" in made["killed"]["text"]
     assert "Differs by more than sampling explains: GET /status (p50" in made["two"]["text"]
 
