@@ -156,7 +156,7 @@ def test_an_accepted_row_stays_in_every_report_with_its_reason(tmp_path):
     assert history.read_report(tmp_path) == after
     text = text_of(after, before)
     assert "app: Ningún riesgo, salvo 1 resultado aceptado" in text
-    assert all(part in text for part in ("efecto doble: 1", "se acepta: better <twice> than never", "│ Aceptado"))
+    assert all(part in text for part in ("efecto doble: 1", "se acepta: better <twice> than never", "  Aceptado"))
     assert "se acepta: better &lt;twice&gt;" in render.render_page(after, before)
     assert "se acepta: better &lt;twice&gt;" in render_junit(after)
     assert "[[accept]]" not in text

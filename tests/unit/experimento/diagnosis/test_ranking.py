@@ -164,7 +164,7 @@ def test_a_stale_lock_is_one_finding_with_its_own_remedy():
     assert {harm.finding.remedy for harm in finding.harms} == {Remedy.OUTLAST_LOCK}
 
 
-def test_a_leftover_is_named_last_and_fails_nothing():
+def test_a_leftover_is_named_and_fails_nothing():
     body = write_body("web", "file uploads/*.csv", SQL)
     stray = replace(crash(body, 1), outcome=CrashOutcome.ONCE, leftovers=(body[0],))
     assert choose_exit_code(judged([stray])) is Exit.MET
@@ -172,7 +172,7 @@ def test_a_leftover_is_named_last_and_fails_nothing():
     assert choose_exit_code(formerly_accepted) is Exit.MET
     assert "<failure" not in render_junit(formerly_accepted)
     findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
-    assert findings.index("1. Demostrado") < findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1")
+    assert findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1") < findings.index("1. ")
 
 
 def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
@@ -190,15 +190,14 @@ def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
     assert "  ````text\n" in render.FORMATS["markdown"](diagnosis, None)
 
 
-def test_a_terminal_leaves_prices_to_the_page_and_a_pipe_gets_a_table_of_readable_width():
+def test_a_terminal_leaves_prices_to_the_page():
     body = write_body("web", *(f"sql shop_table_{number}" for number in range(30)), MAIL)
     diagnosis = judged(crash_without_rerun(body))
     text = render.render_text(diagnosis, None, width=80)
     assert "Precio" not in text
     assert "Precio" in render.render_page(diagnosis, None)
-    findings = text_of(diagnosis).partition("Qué puede salir mal")[2]
+    findings = text.partition("Qué puede salir mal")[2]
     assert all(effect.target in findings for effect in body[1:-1])
-    assert max(len(line) for line in text_of(diagnosis).splitlines() if line.startswith("│")) < 200
 
 
 def test_a_pipe_names_a_table_once_with_all_its_lines_and_a_terminal_wraps_every_remedy():

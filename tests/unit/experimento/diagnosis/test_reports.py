@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 from dataclasses import replace
 
 import click
@@ -113,8 +114,8 @@ def test_a_demonstrated_risk_has_its_cause_evidence_remedy_and_price():
 
 def test_before_and_after_show_the_changed_setting_the_risk_and_the_losses():
     before, after = report((EARLY,), kill(finding(Diagnosis.EARLY_ACK))), report((), kill(), late="True")
-    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in text_of(after, before).splitlines()]
-    assert [row for row in rows if row] == [
+    rows = [re.split("  +", line) for line in text_of(after, before).splitlines()]
+    assert [row for row in rows if len(row) == 3 and row[1:] != ["Antes", "Después"]] == [
         ["task_acks_late", "False", "True"],
         [Diagnosis.EARLY_ACK.title, "Demostrado", "Sin riesgo"],
         ["w-kill-busy", "aceptadas: 30, perdidas: 5", "aceptadas: 30"],

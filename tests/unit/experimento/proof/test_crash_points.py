@@ -1,6 +1,6 @@
 """Which crashes a request gets, and how their rows decide the exit code and read in a report."""
 
-import io
+import re
 from dataclasses import replace
 from itertools import count
 
@@ -20,7 +20,7 @@ from experimento.diagnosis.report.request_drawing import draw_request
 from experimento.exits import Exit
 from experimento.journal.workers import Worker
 from experimento.output.document import Tone, to_plain
-from experimento.output.terminal import WIDE, make_literal_console
+from experimento.output.terminal import WIDE
 from experimento.proof.judge.verdict import judge_trial
 from experimento.proof.model.evidence import Crash, Evidence, Observation
 from experimento.proof.model.points import BASELINE, CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
@@ -132,11 +132,15 @@ def test_a_body_that_ran_twice_is_never_called_harmless():
     assert "repiten una tarea" in format_headline(make_report(CrashOutcome.RAN_TWICE, is_counted=True))
 
 
+def test_a_pipe_gets_the_same_words_as_a_terminal():
+    piped, on_screen = (render.render_text(TWICE, None, width=width) for width in (WIDE, 80))
+    assert sorted(piped.split()) == sorted(on_screen.split())  # a wrapped cell changes their order
+
+
 def test_before_and_after_show_the_rows_that_changed():
-    screen = make_literal_console(file=io.StringIO(), width=WIDE)
-    render.print_text(screen, replace(make_report(CrashOutcome.ONCE), time=2.0), TWICE)
-    rows = [[cell.strip() for cell in line.split("│")[1:-1]] for line in screen.file.getvalue().splitlines()]
-    assert ["<b>", "cuerpo terminado", "trabajador", "efecto doble", "una sola vez"] in rows
+    page = render.render_page(replace(make_report(CrashOutcome.ONCE), time=2.0), TWICE)
+    cells = " | ".join(re.findall("<t[dh][^>]*>([^<]*)", page))
+    assert "&lt;b&gt; | cuerpo terminado | trabajador | efecto doble | una sola vez" in cells
 
 
 WRITE, MAIL = (RequestEffect("<b>", kind, "orders", "tasks.py:7", kind) for kind in (EffectKind.SQL, EffectKind.MAIL))
