@@ -185,4 +185,4 @@ def store_counts(outcomes: Counter[Outcome]) -> dict[str, int]:
 
 def load_counts(counts: Mapping[str, Any]) -> Counter[Outcome]:
     """Reverse `store_counts`. Requests that were done, but ran or had their effect twice, count as DONE."""
-    return Counter({outcome: counts[counter] for outcome, counter in _COUNTERS.items()})
+    return Counter({outcome: counts[counter] or 0 for outcome, counter in _COUNTERS.items()})

@@ -182,7 +182,7 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
     requests = played.result.summary["requests"]
     run_folder = files.read_path(folder / played.fault.name / "folder")
     outcomes = load_counts(accounting)
-    duplicates = accounting["duplicated"]["count"]
+    duplicates = accounting["duplicated"]["count"] or 0
     counts = {
         "accepted": accounting["accepted"],
         "done": outcomes[Outcome.DONE] - duplicates,
