@@ -330,14 +330,16 @@ def _format_cells(probe: LoadProbe, run: FinishedRun) -> tuple[str, ...]:
 
 def format_p99(stage: Mapping[str, Any]) -> str:
     """Format a stage's 99th percentile; a dash if it was not measured."""
-    return format_latency(stage["p99"]) if "p99" in stage else "—"
+    return format_latency(stage["p99"]) if stage["unanswered"] is not None else "—"
 
 
 def _compute_throughput(run: FinishedRun) -> float | None:
     """Return the throughput of successful requests, per second; None if it was not measured."""
     seconds = run.summary["run"]["seconds"]
     service = run.summary["service"]
-    return service["good"] / seconds if seconds and service["ratio"] is not None else None
+    if service["good"] is None or not (seconds and service["total"]):
+        return None
+    return service["good"] / seconds
 
 
 def fit_probes(done: Sequence[FinishedRun], found: Capacity, by: str) -> Scalability | None:
@@ -374,7 +376,7 @@ def serialise_search(
 
 def _serialise_probe(probe: LoadProbe, run: FinishedRun) -> dict[str, Any]:
     throughput = _compute_throughput(run)
-    figures = {**asdict(probe), "served": throughput or 0.0, "folder": run.folder.name}
+    figures = {**asdict(probe), "served": throughput, "folder": run.folder.name}
     if throughput is None:
         figures["unmeasured"] = ["served"]
     return figures

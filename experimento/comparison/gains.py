@@ -21,6 +21,7 @@ from experimento.judgement.detection import is_untimed
 from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
 from experimento.judgement.models import Detection
+from experimento.judgement.time_without_service import measure_outages
 from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings
 from experimento.runs.edits import warn_of_edits_during_load
@@ -194,12 +195,12 @@ def select_exposed(judged: JudgedRun) -> Flags:
         return ~during
 
     # That selection goes on while requests keep failing after the undo, even if those are the service's usual failures.
-    gaps = judged.summary["time_without_service"]["gaps"] if "time_without_service" in judged.summary else []
+    outages = measure_outages(judged.run, judged.measures)
     faults = list_active_faults(judged.run)
     next_starts = [*(fault.started for fault in faults[1:]), inf]
-    for fault, gap, next_start in zip(faults, gaps, next_starts, strict=False):
-        if gap["duration"] is not None:
-            end = max(fault.undoing, fault.undone, fault.reported, gap["start"] + gap["duration"])
+    for fault, outage, next_start in zip(faults, outages, next_starts, strict=False):
+        if outage.duration < inf:
+            end = max(fault.undoing, fault.undone, fault.reported, round(outage.start + outage.duration))
             during &= (judged.measures.intended < end) | (judged.measures.done >= next_start)
     return during
 
@@ -314,9 +315,9 @@ def _compare_misses(before: Sequence[Detection], after: Sequence[Detection]) -> 
 def compare_false_alarms(test: JudgedSides) -> Change:
     before, after = ([detection["false_alarms"] for detection in list_detections(side)] for side in test.sides)
     return _compare_rates(
-        sum(alarms["count"] for alarms in before),
+        sum(alarms["count"] or 0 for alarms in before),
         sum(alarms["healthy"] for alarms in before),
-        sum(alarms["count"] for alarms in after),
+        sum(alarms["count"] or 0 for alarms in after),
         sum(alarms["healthy"] for alarms in after),
     )
 

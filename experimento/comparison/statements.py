@@ -244,7 +244,7 @@ def _describe_detection(side: Side) -> str:
         )
     if not any(detection["false_alarms"]["healthy"] for detection in detections):
         return text
-    alarms = sum(detection["false_alarms"]["count"] for detection in detections)
+    alarms = sum(detection["false_alarms"]["count"] or 0 for detection in detections)
     return ngettext(
         "{what}, con {n} falsa alarma", "{what}, con {n} falsas alarmas", alarms, what=text, n=count(alarms)
     )

@@ -31,7 +31,7 @@ from experimento.output.document import (
 from experimento.reports.detection import list_measured_rows
 from experimento.reports.provenance import describe_tested, list_provenance_rows
 from experimento.reports.run_report import EXIT_TONES
-from experimento.runs.latency import CLIENT_STAGES, PERCENTILES
+from experimento.runs.latency import CLIENT_STAGES
 from experimento.stats.formatting import format_duration
 
 
@@ -60,7 +60,7 @@ def tabulate_requirements(test: JudgedSides) -> Table:
 def _build_share_row(test: JudgedSides, subject: Literal["service", "reported"]) -> Row:
     def format_cell(judged: JudgedRun) -> str:
         share = judged.summary[subject]
-        if not share or share["ratio"] is None:
+        if not share or share["good"] is None:
             return "—"
         has_room_for_counts = len(test.before) == 1
         return format_share(share["good"], share["total"]) if has_room_for_counts else percent(share["ratio"])
@@ -105,7 +105,7 @@ def _iter_latency_rows(test: JudgedSides, stage: str) -> Iterator[Row]:
 def _shows_served(test: JudgedSides, stage: str) -> bool:
     """Return whether any run has an infinite p99, and any run served requests that can be shown instead."""
     latencies = [judged.summary["latency"][stage] for judged in test.runs]
-    is_infinite = any("p99" in latency and latency["p99"] is None for latency in latencies)
+    is_infinite = any(latency["unanswered"] and latency["p99"] is None for latency in latencies)
     return is_infinite and any(compute_served_percentiles(judged.measures, stage) for judged in test.runs)
 
 
@@ -121,10 +121,10 @@ def _build_latency_row(test: JudgedSides, figure: Figure) -> Row:
     def format_latency(judged: JudgedRun) -> str:
         percentiles: Mapping[str, Any] = judged.summary["latency"].get(figure.subject, {})
         rank = str(figure.rank)
+        if percentiles.get("unanswered") is None:  # the stage was not timed
+            return "—"
         if rank in percentiles:
             return wording.format_latency(percentiles[rank])
-        if rank in PERCENTILES or "p99" not in percentiles:
-            return "—"
         _shares, times = extract_columns(judged.measures)  # a summary has no p85, which may stand in for the p99
         return format_duration(measure_ranks(times[figure.subject])[rank])
 

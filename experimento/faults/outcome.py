@@ -60,7 +60,7 @@ class FaultResult:
     accepted: int
     lost: int | None  # None: the evidence is missing or incomplete
     duplicated: int | None
-    held: int  # accepted requests still in flight at the end of the run
+    held: int | None  # accepted requests still in flight at the end of the run
     unknown: int | None  # checks that were processed although their client saw no acceptance
     outage: int  # the longest time that any client waited for a request to be accepted; 0 in an open load
     recovery: int | None  # from the undo until service is restored and the backlog is gone; None: never
@@ -124,7 +124,7 @@ def measure_result(
         accepted=int(measures.accepted.sum()),
         lost=get_measured_count(accounting, "lost"),
         duplicated=get_measured_count(accounting, "duplicated"),
-        held=accounting["in_flight"] if accounting else 0,
+        held=get_measured_count(accounting, "in_flight"),
         unknown=unknown,
         outage=find_longest_wait(run.records),
         recovery=recovery,

@@ -1,11 +1,11 @@
-"""Serialise the result of a fault as a row of `faults.json`. Programs read it, so every field keeps its type."""
+"""Serialise the result of a fault as a row of `faults.json`."""
 
 from typing import Any
 
 from experimento.faults.outcome import FaultResult, Phase
 from experimento.faults.runner import FaultRun
 from experimento.faults.verdict_text import STATES, get_diagnoses, is_unconfirmed
-from experimento.judgement.unmeasured import get_measured_count, publish_figures, withhold_figures
+from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.wording import (
     count_partly_read,
 )
@@ -32,32 +32,24 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
 
 
 def _serialise_result(result: FaultResult, recovery: int | None) -> dict[str, Any]:
-    """Return the figures. `unmeasured` names those that a report shows as a dash, although they are numbers here."""
+    """Return the figures. `unmeasured` names those that are None because they were not measured."""
     summary = result.summary
-    accounting = summary.get("accounting")
-    measured = {
-        "lost": result.lost,
-        "duplicated": result.duplicated,
-        "held": result.held or get_measured_count(accounting, "in_flight"),
-        "unknown": result.unknown,
-        "outage": result.outage or None,
-        "recovery": recovery,
-    }
-    placeholders = {"held": 0, "unknown": 0, "outage": 0, "recovery": result.recovery}
-    has_whole_evidence = accounting and not accounting["unknown"] and not accounting["partial"]
-    if has_whole_evidence:  # otherwise these two are null in every release
-        placeholders |= {"lost": 0, "duplicated": 0}
-    withheld = {name: value for name, value in placeholders.items() if measured[name] is None and value is not None}
     figures = {
         **{name: getattr(result, name) for name in ("injected", "undone", "accepted")},
-        **measured,
-        "withheld": withheld,
+        **{name: getattr(result, name) for name in ("lost", "duplicated", "held", "unknown")},
+        "outage": result.outage or None,
+    }
+    figures["unmeasured"] = [name for name, value in figures.items() if value is None]
+    figures["recovery"] = result.recovery  # None if the system never recovered
+    if recovery is None:
+        mark_unmeasured(figures, "recovery")
+    return {
+        **figures,
         "steady": result.steady,
         **{name: summary.get(name, []) for name in ("requirements", "gaps")},
         **{name: summary[name] for name in _OPTIONAL_FIGURES if name in summary},
         **{name: _serialise_phase(getattr(result, name)) for name in ("before", "during", "after", "whole")},
     }
-    return dict(publish_figures(figures))
 
 
 def _serialise_phase(phase: Phase) -> dict[str, Any]:
@@ -71,5 +63,5 @@ def _serialise_phase(phase: Phase) -> dict[str, Any]:
         **({} if phase.unavailable is None else {"unavailable": phase.unavailable}),
     }
     if phase.is_unjudged:
-        withhold_figures(figures, "good", "low", "high", "by_time")
+        mark_unmeasured(figures, "good", "low", "high", "by_time")
     return figures

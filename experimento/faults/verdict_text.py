@@ -209,7 +209,9 @@ def _may_dilute_fault(item: RequirementResult, summary: Summary) -> bool:
     masked = summary.get("masked")
     if any(other["subject"] == Metric.MASKED for other in summary["requirements"]):
         return False
-    return is_undecided and masked is not None and masked["good"] < item["target"] * masked["total"]
+    if masked is None or masked["good"] is None:
+        return False
+    return is_undecided and masked["good"] < item["target"] * masked["total"]
 
 
 def _explain_masking(item: RequirementResult, summary: Summary) -> str:
@@ -218,7 +220,7 @@ def _explain_masking(item: RequirementResult, summary: Summary) -> str:
     unavailable = masked.get("unavailable")
     served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
     if item["verdict"] == Verdict.NOT_MET:
-        facts = [served] if masked["good"] < masked["total"] else []
+        facts = [served] if masked["good"] != masked["total"] else []
         if unavailable and unavailable["has_risen"]:
             facts.append(explain_added_answers(unavailable))
         return _("{served}; los clientes notan el fallo", served="; ".join(facts or [served]))

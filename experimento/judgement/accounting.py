@@ -2,9 +2,8 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from math import inf
-from typing import Any
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, get_text, ngettext
@@ -21,7 +20,7 @@ from experimento.judgement.models import (
     TrailSample,
 )
 from experimento.judgement.requirements import decide_count, make_result
-from experimento.judgement.unmeasured import FILE_FINDINGS, get_measured_count, list_unmeasured_counts, withhold_figures
+from experimento.judgement.unmeasured import FILE_FINDINGS, drop_unsupported_zeros, get_measured_count, mark_unmeasured
 from experimento.runs.latency import END_TO_END, PERCENTILES
 from experimento.runs.legacy_messages import translate_stored, translate_stored_reason
 from experimento.runs.models import FindingKind, Sample, StoredFinding
@@ -127,8 +126,8 @@ def note_allowances(accounting: Accounting, results: Sequence[RequirementResult]
 
 
 def count_unallowed(accounting: Accounting, name: FindingKind) -> int:
-    """Return the count of a kind of finding; 0 if a met requirement allows it."""
-    return 0 if name in accounting.get("allowed", ()) else accounting[name]["count"]
+    """Return the count of a kind of finding; 0 if a met requirement allows it, or it was not measured."""
+    return 0 if name in accounting.get("allowed", ()) else accounting[name]["count"] or 0
 
 
 def is_broken(accounting: Accounting, *, is_application: bool) -> bool:
@@ -147,7 +146,7 @@ def account_for_checks(run: Run) -> Accounting | None:
     accepted = int(reconciliation.get("accepted") or 0)
     findings = {name: _summarize_findings(run, reconciliation.get(name) or {}) for name in FINDINGS}
     balanced = accepted == sum(counts.values())
-    findings["lost"]["count"] = max(findings["lost"]["count"], counts["lost_checks"])
+    findings["lost"]["count"] = max(findings["lost"]["count"] or 0, counts["lost_checks"])
     is_application = "experiment" in run.plan
     unknown = counts["cut"] + sum(record.outcome is RequestOutcome.ACCEPTED and not record.id for record in run.records)
     partial = bool(reconciliation.get("partial"))
@@ -179,8 +178,7 @@ def account_for_checks(run: Run) -> Accounting | None:
         }
     if reconciliation.get("from_monitor"):
         accounting["from_monitor"] = True
-    if unmeasured := list_unmeasured_counts(accounting):
-        accounting["unmeasured"] = unmeasured
+    drop_unsupported_zeros(accounting)
     if "diagnoses" in reconciliation:
         accounting["diagnoses"] = [describe_finding(finding) for finding in from_documents(reconciliation["diagnoses"])]
     return accounting
@@ -202,12 +200,13 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
     if accounting is None:
         return make_result(requirement, Verdict.INCONCLUSIVE, explain_unreconciled(run, requirement))
     name = requirement.subject
-    counts: Mapping[str, Any] = accounting
-    observed = counts[name]["count"] if name in FINDINGS else counts[name]
+    measured = get_measured_count(accounting, name)
+    observed = measured or 0  # a lower bound
     if accounting.get("from_monitor") and name in FILE_FINDINGS and not observed:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se puede comprobar sin el libro de registro"))
     # A request with an unknown end may add to any count; one in flight may still be lost or go unanswered.
-    undetermined = accounting["unknown"] + (accounting["in_flight"] if name in ("lost", "unanswered") else 0)
+    in_flight = accounting["in_flight"] or 0
+    undetermined = accounting["unknown"] + (in_flight if name in ("lost", "unanswered") else 0)
     unchecked = accounting.get("unchecked", {}).get(name, 0)
     is_vacuous = name != "unexpected" and all(record.outcome is not RequestOutcome.ACCEPTED for record in run.records)
     upper_bound = inf if accounting["partial"] or is_vacuous else observed + undetermined + unchecked
@@ -230,8 +229,8 @@ def judge_count(requirement: Requirement, run: Run, accounting: Accounting | Non
             n=count(skipped),
         )
     result = make_result(requirement, verdict, reason, observed=observed)
-    if get_measured_count(accounting, name) is None:
-        withhold_figures(result, "observed")
+    if measured is None:
+        mark_unmeasured(result, "observed")
     return result
 
 

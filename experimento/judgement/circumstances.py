@@ -25,7 +25,7 @@ from experimento.judgement.models import (
     Summary,
 )
 from experimento.judgement.value_counts import has_new_main_value
-from experimento.judgement.wording import explain_partly_read, explain_status_only
+from experimento.judgement.wording import explain_partly_read, explain_status_only, lacks_work_times
 from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event, EventKind
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
@@ -234,7 +234,8 @@ def has_fault_left_no_trace(summary: Summary) -> bool:
     has_failures = summary["service"]["good"] != summary["service"]["total"]
     outage = summary.get("time_without_service")
     was_noticed = has_failures if outage is None else outage["longest"] != 0  # the usual failures are no trace
-    if was_noticed:
+    is_untimed = outage is not None and "unmeasured" in outage and lacks_work_times(summary)  # no client saw an outage
+    if was_noticed and not is_untimed:
         return False
     detection = summary.get("detection")
     if detection and (detection["failures"]["seen"] or detection.get("late")):

@@ -10,6 +10,7 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import Detection, FalseAlarms, MissShare, Percentile, RepetitionEntry, ReportTimes
+from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.stats import intervals
@@ -189,12 +190,15 @@ def estimate_miss_share(failures: Sequence[Sighting]) -> MissShare:
     missed = count_sightings(failures, "missed")
     unobserved = count_sightings(failures, "unobserved")
     total = len(failures)
-    return {
+    share: MissShare = {
         "count": missed,
         "ratio": missed / (total - unobserved) if total > unobserved else None,
         "low": exact(missed, total).low,
         "high": exact(missed + unobserved, total).high,
     }
+    if share["ratio"] is None:
+        mark_unmeasured(share, "count", "low", "high")
+    return share
 
 
 def summarize_false_alarms(observations: Observations) -> FalseAlarms:
@@ -202,7 +206,7 @@ def summarize_false_alarms(observations: Observations) -> FalseAlarms:
     number = len(observations["false_alarms"])
     hours = observations["healthy"] / HOUR
     low_count, high_count = bound_poisson_mean(number)
-    return {
+    alarms: FalseAlarms = {
         "count": number,
         "healthy": observations["healthy"],
         "blind": observations["blind"],
@@ -211,6 +215,9 @@ def summarize_false_alarms(observations: Observations) -> FalseAlarms:
         "high": high_count / hours if hours > 0 else None,
         "at": [alarm["at"] for alarm in observations["false_alarms"]],
     }
+    if not (hours or number):
+        mark_unmeasured(alarms, "count")
+    return alarms
 
 
 def _summarize_times(sightings: Sequence[Sighting], shares: Iterable[float]) -> ReportTimes:

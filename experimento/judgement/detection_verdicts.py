@@ -236,7 +236,7 @@ def _judge_false_alarms(
     alarms = detection.summarize_false_alarms(observations)
     number = alarms["count"]
     seconds = alarms["healthy"] / 1e6
-    if alarms["low"] is None or alarms["high"] is None:
+    if number is None or alarms["low"] is None or alarms["high"] is None:
         return make_result(requirement, Verdict.INCONCLUSIVE, _("no se pudo observar el monitor sin fallo"))
     parts = [describe_false_alarms(number, alarms["healthy"])]
     doubts = []
@@ -273,7 +273,7 @@ def _judge_false_alarms(
     return make_result(requirement, verdict, reason, observed=number / seconds, low=low, high=high, chance=chance)
 
 
-def describe_false_alarms(number: int, healthy: int) -> str:
+def describe_false_alarms(number: int | None, healthy: int) -> str:
     """Describe the false alarms of `healthy` microseconds without a fault."""
     time = format_duration(healthy)
     if not number:

@@ -1,11 +1,10 @@
 """Say in one sentence, with its numbers, why a run missed its requirements."""
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from enum import StrEnum
 from http import HTTPStatus
 from itertools import compress
-from typing import Any
 
 import numpy as np
 
@@ -19,6 +18,7 @@ from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import select_requests
 from experimento.judgement.measures import Measures, flag_late, flag_untimed
 from experimento.judgement.models import Accounting, Summary
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import explain_added_answers, get_stage_title
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
@@ -121,8 +121,7 @@ def _explain_unserved(run: Run, measures: Measures, counted: Flags) -> str:
 
 def _describe_counts(accounting: Accounting, names: Sequence[str]) -> str:
     """Describe those of the named counts that are not zero, the largest first."""
-    fields: Mapping[str, Any] = accounting
-    counts = Counter({name: fields[name]["count"] if name in FINDINGS else fields[name] for name in names})
+    counts = Counter({name: get_measured_count(accounting, name) or 0 for name in names})
     total = count(accounting["accepted"])
     if parts := [_describe_count(name, number) for name, number in counts.most_common() if number]:
         return _("la conciliación de {total} peticiones aceptadas da {parts}", total=total, parts=", ".join(parts))

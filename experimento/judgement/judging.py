@@ -36,7 +36,7 @@ from experimento.judgement.measures import (
 from experimento.judgement.models import Accounting, RequirementResult
 from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.time_without_service_verdict import judge_time_without_service
-from experimento.judgement.unmeasured import withhold_figures
+from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.witness_times import (
     assume_earliest_ends,
     describe_resolution,
@@ -230,7 +230,7 @@ def _downgrade_if_coarsely_timed(item: Item, best_case: Item, run: Run) -> Item:
     if best_case.get("spent", 0) > 1:  # it misses the target too, so the readings are not what leaves it open
         return best_case
     result = _withhold_verdict(item, f"{_drop_refutation(item)}; {explain_coarse_times(run)}")
-    withhold_figures(result, "observed")
+    mark_unmeasured(result, "observed")
     return result
 
 
@@ -427,7 +427,7 @@ def _doubt_answers(item: Item, doubt: str) -> Item:
         return item
     reason = f"{item['reason']}; {doubt}"
     doubted: Item = {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-    withhold_figures(doubted, "observed")
+    mark_unmeasured(doubted, "observed")
     return doubted
 
 

@@ -11,7 +11,7 @@ from experimento.runs.detection import OwnFaults
 from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict
 
-Withheld = dict[str, Any]  # the figures that are None because they were not measured; see `unmeasured.py`
+Unmeasured = list[str]  # the figures that are None because they were not measured; see `unmeasured.py`
 
 
 class RequirementResult(TypedDict):
@@ -40,7 +40,7 @@ class RequirementResult(TypedDict):
     advice: NotRequired[str]  # what would decide an inconclusive result; `reason` ends with it
     needed: NotRequired[int]  # requests of a new run that would prove it, if this run's single outage does not recur
     counts: NotRequired[str]  # the part of `reason` that holds under any verdict; `judge_requirements` removes it
-    withheld: NotRequired[Withheld]
+    unmeasured: NotRequired[Unmeasured]
     # `judge_requirements` adds these two last.
     groups_time: NotRequired[int | None]  # a "met" holds against outages of up to this duration
     refutes: NotRequired[bool]  # it fails the whole run, after the correction for multiple testing
@@ -97,14 +97,14 @@ class Requests(Reasons):
 class Share(TypedDict):
     """An observed proportion with its confidence interval."""
 
-    good: int
+    good: int | None
     total: int
     ratio: float | None
-    low: float
-    high: float
+    low: float | None
+    high: float | None
     effect: float  # design effect: requests per independent observation
     bounded: bool  # there are enough independent observations for an interval
-    withheld: NotRequired[Withheld]
+    unmeasured: NotRequired[Unmeasured]
 
 
 class ServiceShare(Share):
@@ -142,16 +142,16 @@ class ServiceGap(TypedDict):
     """The time from one injection until service was back. Of several outages, it is the longest."""
 
     start: int  # the injection began, or that later outage did
-    duration: int | None  # 0 if no client noticed; None if service was not seen to return
+    duration: int | None  # 0 if no client noticed; None if service was not seen to return, or `longest` is unmeasured
 
 
 class TimeWithoutService(TypedDict):
     """How long clients were without service, whoever repaired it."""
 
-    longest: int | None  # None if any gap is unbounded
+    longest: int | None  # None if any gap is unbounded, or if it is unmeasured
     resolution: int  # how far a duration can be off: about the time between two requests
     gaps: list[ServiceGap]  # one for each injection, in time order
-    unmeasured: NotRequired[list[str]]  # ["longest"] if it says nothing about the work, which was not timed well enough
+    unmeasured: NotRequired[Unmeasured]  # ["longest"] if the work was not timed well enough
 
 
 class ReportedShare(Share):
@@ -184,11 +184,12 @@ class Downtime(TypedDict):
     """Totals of the run's outages."""
 
     observed: int
-    down: int
-    outages: int
-    longest: int
+    down: int | None
+    outages: int | None
+    longest: int | None
     proven: TimeAvailability | None  # only for an open load
     unjudged: NotRequired[int]  # requests with an unknown result: they are neither served nor part of an outage
+    unmeasured: NotRequired[Unmeasured]
 
 
 class FindingSample(TypedDict):
@@ -204,7 +205,7 @@ class FindingSample(TypedDict):
 class FindingSummary(TypedDict):
     """One kind of disagreement between the witnesses."""
 
-    count: int
+    count: int | None
     samples: list[FindingSample]
 
 
@@ -214,8 +215,8 @@ class Accounting(TypedDict):
     accepted: int
     available: int
     unavailable: int
-    unanswered: int
-    in_flight: int
+    unanswered: int | None
+    in_flight: int | None
     lost_checks: int
     cut: int
     lost: FindingSummary
@@ -230,11 +231,11 @@ class Accounting(TypedDict):
     from_monitor: NotRequired[bool]  # the answers come from the monitor's API, and no file was compared
     complete: bool  # nothing is unknown, partial or in flight
     unchecked: NotRequired[dict[str, int]]  # as in `Reconciliation`, without zeros
-    unmeasured: NotRequired[list[str]]  # the counts whose 0 is no measurement
+    unmeasured: NotRequired[Unmeasured]
     diagnoses: NotRequired[list[dict[str, Any]]]  # as `experimento.causes.findings.describe_finding` returns them
 
 
-# One stage's latency. A percentile is None if it falls on an unanswered request, and absent if nothing was measured.
+# One stage's latency. A percentile is None if it falls on an unanswered request, or if it is unmeasured.
 Latency = TypedDict(
     "Latency",
     {
@@ -246,7 +247,7 @@ Latency = TypedDict(
         "p99": NotRequired[int | None],
         "p99.9": NotRequired[int | None],
         "max": NotRequired[int | None],
-        "withheld": NotRequired[Withheld],
+        "unmeasured": NotRequired[Unmeasured],
     },
 )
 
@@ -257,12 +258,13 @@ class Timeline(TypedDict):
     start: int
     step: float  # seconds
     total: list[int]
-    good: list[int]
-    ratio: list[float]
-    low: list[float]
-    high: list[float]
+    good: list[int] | None
+    ratio: list[float] | None
+    low: list[float] | None
+    high: list[float] | None
     latency: dict[str, dict[str, list[int | None]]]  # by stage and percentile
     unavailable: NotRequired[list[int]]  # served requests whose answer was `No disponible`; absent if there are none
+    unmeasured: NotRequired[Unmeasured]
 
 
 class EventEntry(TypedDict):
@@ -323,22 +325,24 @@ class ReportTimes(TypedDict):
 class MissShare(TypedDict):
     """The share of repetitions that the monitor missed, with its confidence interval."""
 
-    count: int
+    count: int | None
     ratio: float | None
-    low: float
-    high: float
+    low: float | None
+    high: float | None
+    unmeasured: NotRequired[Unmeasured]
 
 
 class FalseAlarms(TypedDict):
     """The false alarms, and their hourly rate with its confidence interval; None without any healthy time."""
 
-    count: int
+    count: int | None
     healthy: int
     blind: int
     per_hour: float | None
     low: float | None
     high: float | None
     at: list[int]
+    unmeasured: NotRequired[Unmeasured]
 
 
 class RepetitionEntry(TypedDict):

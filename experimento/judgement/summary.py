@@ -65,7 +65,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.time_without_service import summarize_time_without_service
 from experimento.judgement.timeline import build_timeline, summarize_latencies, summarize_served_latencies
-from experimento.judgement.unmeasured import drop_unmeasured_figures, withhold_share
+from experimento.judgement.unmeasured import drop_unmeasured_figures, mark_share_unmeasured
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
 from experimento.judgement.wording import explain_renewals
@@ -196,7 +196,7 @@ def _find_early_end(facts: _Facts) -> list[str]:
 
 def _find_stalled_suite(facts: _Facts) -> list[str]:
     """Return a gap if answers are missing while a part of the suite is not running, as with a forgotten terminal."""
-    lacks_answers = facts.accounting is None or facts.accounting["in_flight"] > 0
+    lacks_answers = facts.accounting is None or facts.accounting["in_flight"]
     if lacks_answers and facts.run.plan.get("stalled"):
         return [_("faltan respuestas, y una parte de la suite no está en marcha")]
     return []
@@ -377,7 +377,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
     masked = cast(MaskedShare, _serialise_share(share))
     masked["bounded"] = True  # its upper bound holds for a sample of any size
     if is_wholly_unjudged(run, measures, requests.counted):  # no result is known, so 0 % would be no measurement
-        withhold_share(masked)
+        mark_share_unmeasured(masked)
     masked["stray"] = int(requests.stray.sum())  # they failed between two faults, or after the last
     masked["doubt"] = explain_masking_doubt(run, measures) or explain_unseen_fault(run, measures)
     if answers := compare_answers(run, measures):

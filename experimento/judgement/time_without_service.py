@@ -138,7 +138,9 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
         figure["resolution"] += _round_if_finite(witness_margin) or 0
     may_hide_late_work = not longest and is_work_untimed(run, measures)
     if witness_margin == inf or run.plan.get("buffered_witnesses") or may_hide_late_work:
-        figure["unmeasured"] = ["longest"]
+        figure.update({"longest": None, "unmeasured": ["longest"]})
+        for gap in gaps:
+            gap["duration"] = None
     return figure
 
 

@@ -322,13 +322,13 @@ def explain_unseen_outages() -> str:
     )
 
 
-def describe_interval(low: float, high: float) -> str:
+def describe_interval(low: float | None, high: float | None) -> str:
     """Describe a 95 % confidence interval."""
     confidence = percent(0.95)
     return _("con un {sure} de confianza, entre {low} y {high}", sure=confidence, low=percent(low), high=percent(high))
 
 
-def describe_served_counts(good: int, total: int, stray: int) -> str:
+def describe_served_counts(good: int | None, total: int, stray: int) -> str:
     """Describe the requests that count for masking, of which `stray` failed outside the faults."""
     served = _("{good} de {total} servidas durante el fallo", good=count(good), total=count(total - stray))
     if not stray:
@@ -353,7 +353,7 @@ def explain_small_sample(worth: float) -> str:
 
 def explain_missing_interval(share: Share, summary: Summary) -> str:
     """Explain why a share has no interval. A run that failed in one block does not lack requests."""
-    if share["total"] and share["ratio"] is None:
+    if share["good"] is None:
         return _("no se sabe cómo terminó ninguna petición")
     has_failed = "cause" in summary and share["good"] < share["total"]
     if has_failed and share["total"] >= MIN_EFFECTIVE_SIZE and not summary["run"]["plan"].get("outage"):
@@ -372,7 +372,9 @@ def round_service_ratio(summary: Summary) -> float | None:
     """Return the served share as a report shows it; None if it was not measured."""
     service = summary["service"]
     targets = [item["target"] for item in summary["requirements"] if item["subject"] == "service"]
-    return round_share(service["good"], service["total"], targets) if service["ratio"] is not None else None
+    if service["good"] is None or not service["total"]:
+        return None
+    return round_share(service["good"], service["total"], targets)
 
 
 def describe_edited_difference(summary: Summary) -> list[str]:
@@ -404,7 +406,7 @@ def format_observed(item: RequirementResult) -> str:
     observed = item["observed"]
     kind = MetricKind(item["kind"])
     if observed is None and not item.get("unbounded"):
-        falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None and "withheld" not in item
+        falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None and "unmeasured" not in item
         return _("∞, porque ese percentil cae en una petición sin respuesta válida") if falls_on_unanswered else "—"
     if observed is None or kind is MetricKind.TIME:
         return format_latency(observed)

@@ -8,7 +8,6 @@ from typing import Any
 from comun.text import csv_cell
 from experimento.judgement import wording
 from experimento.judgement.models import Summary
-from experimento.judgement.unmeasured import publish_figures
 from experimento.reports.detection import iter_csv_sections
 from experimento.reports.value_counts import iter_value_csv_sections
 from experimento.runs.run_folder import ENDS, FINDINGS
@@ -19,10 +18,8 @@ _NO_INTERVAL = "too few independent requests"  # a CSV value; the CSV is always 
 def render_csv(summary: Summary) -> str:
     """Return every figure as a row `section,subject,figure,value`; shares from 0 to 1, times in microseconds.
 
-    A figure that was not measured has a second row, such as `unmeasured,availability/service,late,True`.
+    An unmeasured figure has an empty cell, and a second row such as `unmeasured,availability/service,late,True`.
     """
-    unmeasured_downtime = _list_unmeasured_downtime(summary)
-    summary = publish_figures(summary)
     out = io.StringIO()
     writer = csv.writer(out, lineterminator="\n")
     writer.writerow(("section", "subject", "figure", "value"))
@@ -43,13 +40,13 @@ def render_csv(summary: Summary) -> str:
             figures["interval"] = _NO_INTERVAL
         writer.writerows(_to_csv_rows("requirement", item["text"], figures))
     if not summary["run"]["plan"].get("no_load"):
-        writer.writerows(_iter_request_rows(summary, unmeasured_downtime))
+        writer.writerows(_iter_request_rows(summary))
     for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
         writer.writerows(_to_csv_rows(*section))
     return out.getvalue()
 
 
-def _iter_request_rows(summary: Summary, unmeasured_downtime: list[str]) -> Iterator[tuple[str, str, str, Any]]:
+def _iter_request_rows(summary: Summary) -> Iterator[tuple[str, str, str, Any]]:
     for name, share in (
         ("service", summary["service"]),
         ("reported", summary["reported"]),
@@ -67,12 +64,13 @@ def _iter_request_rows(summary: Summary, unmeasured_downtime: list[str]) -> Iter
     yield from _to_csv_rows("requests", "", {name: requests[name] for name in ("intended", *wording.OUTCOME_TITLES)})
     if accounting := summary["accounting"]:
         unmeasured = {"unmeasured": accounting.get("unmeasured")}
-        ends: dict[str, int] = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
-        findings: dict[str, int] = {name: accounting[name]["count"] for name in FINDINGS}
+        ends: dict[str, int | None] = {"accepted": accounting["accepted"], **{end: accounting[end] for end in ENDS}}
+        findings: dict[str, int | None] = {name: accounting[name]["count"] for name in FINDINGS}
         yield from _to_csv_rows("checks", "", ends | unmeasured)
         yield from _to_csv_rows("findings", "", findings | unmeasured)
-    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {}), "proven": None}
-    yield from _to_csv_rows("downtime", "", {**downtime, "unmeasured": unmeasured_downtime})
+    downtime = {**summary["downtime"], **(summary["downtime"]["proven"] or {})}
+    del downtime["proven"]
+    yield from _to_csv_rows("downtime", "", downtime)
     for outage in summary["events"]["stretches"]:
         yield from _to_csv_rows("outage", str(outage["from"]), outage)
     for event in summary["events"]["list"]:
@@ -83,20 +81,11 @@ def _iter_request_rows(summary: Summary, unmeasured_downtime: list[str]) -> Iter
         yield from _to_csv_rows("served_latency", stage, percentiles)
 
 
-def _list_unmeasured_downtime(summary: Summary) -> list[str]:
-    downtime = summary["downtime"]
-    if summary["service"]["ratio"] is None:
-        return ["down", "outages", "longest", *(downtime["proven"] or {})]
-    if downtime["outages"] and not downtime["longest"]:  # the only outage began with the last request
-        return ["down", "longest"]
-    return []
-
-
 def _to_csv_rows(section: str, subject: str, figures: Mapping[str, Any]) -> Iterable[tuple[str, str, str, Any]]:
-    """Yield a row for each figure that has a value, and another for each one that the key `unmeasured` lists."""
+    """Yield a row for each figure that has a value, and two for each one that the key `unmeasured` lists."""
     unmeasured = figures.get("unmeasured") or ()
     for name, value in figures.items():
-        if value is None or name == "unmeasured":
+        if name == "unmeasured" or (value is None and name not in unmeasured):
             continue
         yield section, csv_cell(subject), name, value
         if name in unmeasured:

@@ -58,7 +58,7 @@ def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
         if (unavailable := masked.get("unavailable")) and unavailable["has_risen"]:
             share = discount_added_answers(share or 0.0, unavailable)
             answers = explain_added_answers(unavailable)
-        if any(item["subject"] == Metric.MASKED and "withheld" in item for item in summary["requirements"]):
+        if any(item["subject"] == Metric.MASKED and "unmeasured" in item for item in summary["requirements"]):
             share = None  # all were served, but their answers are in doubt
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(share)} ({notes})"))
@@ -106,7 +106,7 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     rows = []
     masked = summary.get("masked")
     has_added_answers = masked and "unavailable" in masked and masked["unavailable"]["has_risen"]
-    if masked and not has_added_answers:  # the interval is that of the served share alone
+    if masked and masked["bounded"] and not has_added_answers:  # the interval is that of the served share alone
         rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
     if not (detection := summary.get("detection")):
         return rows
@@ -337,11 +337,13 @@ def format_time_with_tenths(microseconds: int) -> str:
 def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str, Any]]]:
     """Yield the section, subject and figures of each CSV row group."""
     if figure := summary.get("time_without_service"):
-        longest = "inf" if figure["longest"] is None else figure["longest"]
+        is_measured = "unmeasured" not in figure
+        longest = "inf" if is_measured and figure["longest"] is None else figure["longest"]
         yield "time_without_service", "", {**figure, "longest": longest, "gaps": None}
+        unmeasured = [] if is_measured else ["duration"]
         for number, gap in enumerate(figure["gaps"], 1):
-            duration = "inf" if gap["duration"] is None else gap["duration"]
-            yield "time_without_service", str(number), {**gap, "duration": duration}
+            duration = "inf" if is_measured and gap["duration"] is None else gap["duration"]
+            yield "time_without_service", str(number), {**gap, "duration": duration, "unmeasured": unmeasured}
     if detection := summary.get("detection"):
         settings: Mapping[str, Any] = detection
         yield (
@@ -359,11 +361,8 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
                 )
         if own := detection.get("own"):
             yield "detection", "own", {**own, "name": None}
-        misses = detection["misses"]
-        yield "detection", "misses", {**misses, "unmeasured": list(misses) if misses["ratio"] is None else []}
-        alarms = detection["false_alarms"]
-        unmeasured = ["count"] if alarms["per_hour"] is None else []
-        yield "detection", "false_alarms", {**alarms, "at": None, "unmeasured": unmeasured}
+        yield "detection", "misses", detection["misses"]
+        yield "detection", "false_alarms", {**detection["false_alarms"], "at": None}
         for number, repetition in enumerate(detection["repetitions"], 1):
             yield "repetition", str(number), {**repetition, "cause": None}
     if incidents := summary.get("incidents"):

@@ -8,7 +8,6 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.reasons import reason
 from experimento.judgement.models import Summary
-from experimento.judgement.unmeasured import publish_figures
 from experimento.reports.csv_rows import render_csv
 from experimento.reports.html import render_html
 from experimento.reports.junit import render_junit
@@ -20,7 +19,7 @@ SUMMARY = "summary.json"
 
 def render_json(summary: Summary) -> str:
     """Render the summary as in `summary.json`."""
-    return json.dumps(publish_figures(summary), ensure_ascii=False, indent=1) + "\n"
+    return json.dumps(summary, ensure_ascii=False, indent=1) + "\n"
 
 
 FORMATS: dict[str, Callable[[Summary], str]] = {

@@ -97,7 +97,7 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
     service = summary["service"]
     number = summary["downtime"]["outages"]
     stretches = summary["events"]["stretches"]
-    if not number:
+    if not number or service["good"] is None:
         return
     # The list excludes requests of maintenance windows, so it is the better source if it is complete.
     sources: Sequence[Mapping[str, Any]] = stretches if len(stretches) == number else [summary["requests"]]

@@ -108,7 +108,7 @@ def _describe_service(summary: Summary, target: float | None, budget: str | None
         basis = _("Por petición: {good} de {total} previstas con la respuesta esperada", **numbers)
     else:
         basis = _("Por petición: {good} de {total} previstas aceptadas (la ejecución no se pudo conciliar)", **numbers)
-    if service["total"] and service["ratio"] is None:
+    if service["good"] is None:
         return [_show_figure(None), _note(_to_sentence(wording.explain_missing_interval(service, summary)))]
     notes = [f"{budget}."] if budget else []
     if service["effect"] > 1:
@@ -205,7 +205,9 @@ def build_time_charts(summary: Summary, target: float | None) -> Document:
             sure=percent(0.95),
         )
     service = {**summary["service"], "ratio": wording.round_service_ratio(summary)}
-    charts: list[Block] = [_note(note), draw(_CHARTS, "availability", service, summary["timeline"], target)]
+    charts: list[Block] = []
+    if service["ratio"] is not None:
+        charts += [_note(note), draw(_CHARTS, "availability", service, summary["timeline"], target)]
     if (lanes := build_incident_lanes(summary)) and (incidents := summary.get("incidents")):
         remarks = [
             (detection.get_target_title(entry["target"]), detection.explain_unobserved_time(entry))
@@ -462,7 +464,8 @@ def _pair_events(
 
 def _choose_axis_floor(share: Share | TimeAvailability | None, limit: float | None) -> float:
     """Return the lower end of a share axis, zoomed in so that the interval and the limit are distinguishable."""
-    distance = 1 - min(share["low"] if share else 0.0, 1.0 if limit is None else limit)
+    low = share["low"] if share else None
+    distance = 1 - min(low or 0.0, 1.0 if limit is None else limit)
     return next((1 - step for step in (0.005, 0.01, 0.02, 0.05, 0.1, 0.2, 0.5) if distance * 1.1 <= step), 0.0)
 
 

@@ -373,7 +373,7 @@ def is_contradictory(summary: Summary) -> bool:
     return is_suite and bool(
         accounting["unexpected"]["count"]
         or accounting["duplicated"]["count"]
-        or accounting["lost"]["count"] > accounting["lost_checks"]
+        or (accounting["lost"]["count"] or 0) > accounting["lost_checks"]
     )
 
 
@@ -386,7 +386,7 @@ def describe_error_budget(summary: Summary) -> str | None:
     """Describe the failures that occurred and the number that the `service` requirement allows."""
     service = summary["service"]
     target = get_service_target(summary)
-    if target is None or service["ratio"] is None:
+    if target is None or service["good"] is None or not service["total"]:
         return None
     allowed = int(round((1 - target) * service["total"], 6))  # 1 - 0.9 falls short of 0.1 in binary
     failures = count(service["total"] - service["good"])

@@ -50,7 +50,8 @@ def build_timelines(runs: Sequence[tuple[Run, FaultSpan | None]]) -> list[Mappin
 
 def place_outages(summary: Summary, picture: Mapping[str, Any]) -> list[tuple[float, float]]:
     """Return where each time without service starts and ends on a timeline's axis."""
-    gaps = summary["time_without_service"]["gaps"] if "time_without_service" in summary else []
+    figure = summary.get("time_without_service")
+    gaps = figure["gaps"] if figure and "unmeasured" not in figure else []
     started = summary["run"]["started"]
     spans = [
         (gap["start"], summary["run"]["ended"] if gap["duration"] is None else gap["start"] + gap["duration"])

@@ -70,7 +70,7 @@ def _advise_after_failure(
             "Las tareas fallan y ninguna petición terminó bien. Pruebe una sola: python -m experimento check{options}",
             options=options,
         )
-    if ends and not order.system.is_suite and 0 < ends["in_flight"] == ends["accepted"]:
+    if ends and not order.system.is_suite and 0 < ends["accepted"] == ends["in_flight"]:
         return _("Ninguna petición terminó. Pruebe una sola: python -m experimento check{options}", options=options)
     if order.system.is_suite and not _keep_options(words, ("--require",)):  # EXPECTED in test_monitor.py
         words = [*words, *(word for wanted in order.requirements for word in ("--require", wanted.text))]
@@ -128,7 +128,7 @@ def _shows_overload(summary: Summary, records: Sequence[Record]) -> bool:
         answered = ends["available"] + ends["unavailable"]
         if not answered:
             return False
-        if ends["in_flight"] or answered > summary["service"]["good"]:
+        if ends["in_flight"] or answered > (summary["service"]["good"] or 0):
             return True
     is_slow = any(item["refutes"] and item["kind"] == MetricKind.TIME.value for item in summary["requirements"])
     timeouts = summary["requests"]["unknown"] - summary["requests"].get("unjudged", 0)

@@ -522,6 +522,14 @@ class PlannedLoad(TypedDict):
     duration: Amount | None
 
 
+class RunShare(TypedDict):
+    good: Count | None
+    total: Count
+    ratio: Ratio | None
+    low: Ratio | None
+    high: Ratio | None
+
+
 @_described(N_("Una ejecución, según su resumen; nulo lo que no consta."))
 class Run(TypedDict):
     name: str
@@ -534,7 +542,7 @@ class Run(TypedDict):
     acceptance_only: bool  # the answers to the suite's checks could not be read
     partly_read: NotRequired[bool]  # some responses count as served, but were left before their end
     asked: PlannedLoad
-    service: Share
+    service: RunShare
     requirements: list[JudgedRequirement]
     faults: list[JudgedFault]
     report: bool

@@ -121,6 +121,7 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
     plan = _as_mapping(run.get("plan"))
     good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
     ratio, low, high = (_as_number(_get_measured(service, name), 1) for name in ("ratio", "low", "high"))
+    is_unmeasured = total > 0 and ratio is None
     threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)
     run_row: responses.Run = {
         "name": clean(folder.name, 128),
@@ -132,7 +133,7 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
         "interrupted": run.get("interrupted") is True,
         "acceptance_only": service.get("basis") == "accepted" and "experiment" not in plan,
         "asked": {"threads": threads, "requests": requests, "rate": rate, "duration": duration},
-        "service": {"good": good, "total": total, "ratio": ratio, "low": low, "high": high},
+        "service": {"good": None if is_unmeasured else good, "total": total, "ratio": ratio, "low": low, "high": high},
         "requirements": _list_requirements(summary),
         "faults": [],
         "report": False,

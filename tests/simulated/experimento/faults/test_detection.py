@@ -180,7 +180,7 @@ def test_an_unobserved_repetition_is_not_dropped():
 def test_the_csv_names_the_misses_as_unmeasured_if_no_repetition_was_observed():
     unobserved = summary_of(SimulatedMonitor(unreadable=(1, 2)).observe(2, poll=100_000), "misses==0")
     observed = summary_of(SimulatedMonitor().observe(2, poll=100_000), "misses==0")
-    assert "misses,count,0\nunmeasured,detection/misses,count,True" in formats.render(unobserved, "csv")
+    assert "misses,count,\nunmeasured,detection/misses,count,True" in formats.render(unobserved, "csv")
     assert "unmeasured,detection" not in formats.render(observed, "csv")
     assert "detection,misses,count,0\n" in formats.render(observed, "csv")
 

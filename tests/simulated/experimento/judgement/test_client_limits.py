@@ -28,7 +28,8 @@ def test_requests_that_the_client_ended_refute_nothing(requirement, failing, lim
     summary, item = judged(make_run(fails=lambda number: number % failing == 0), requirement, change)
     assert item["verdict"] == verdict
     assert ("límite del cliente" in item["reason"]) == (verdict == "inconclusive")
-    assert summary["downtime"]["proven"]["verdict"] is None
+    proven = summary["downtime"]["proven"]
+    assert (proven if summary["service"]["ratio"] is None else proven["verdict"]) is None
 
 
 @pytest.mark.parametrize(("lag", "verdict"), [(0, "not_met"), (100_000, "not_met"), (900_000, "inconclusive")])

@@ -318,9 +318,7 @@ def test_a_run_that_may_stop_early_is_decided_by_the_sequential_test() -> None:
     assert stopped["verdict"] == "met"
     assert stopped["requirements"][0]["decided_after"] == 447
     assert "prueba secuencial tras 447 peticiones" in stopped["requirements"][0]["reason"]
-    assert "dos peticiones seguidas: una caída rara, de más de 5\u202fms," in formats.render(
-        stopped, "text"
-    )
+    assert "dos peticiones seguidas: una caída rara, de más de 5\u202fms," in formats.render(stopped, "text")
     too_early = judged(make_run(440, sequential=True, planned=1000), "service>=99%")
     assert too_early["verdict"] == "inconclusive"  # 440 of a fixed run would do; not if one may look at any time
     to_the_end = judged(make_run(440, sequential=True, planned=440), "service>=99%")

@@ -1,4 +1,4 @@
-"""A figure that no source measured is a dash in a report. For programs it keeps its type, and is named as such."""
+"""A figure that no source measured is a dash in a report, null in JSON and an empty cell in CSV."""
 
 import json
 from dataclasses import replace
@@ -31,7 +31,9 @@ from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from observatorio.panel import runs as panel_runs
 from tests.support.made_run import START, make_run, write_run
-from tests.support.releases import FIRST, FIXTURES, LAST, list_schemas
+from tests.support.releases import FIXTURES, LAST
+
+SCHEMAS = Path(__file__).parents[4] / "docs/schemas"
 
 
 def test_work_unknown_to_the_client_needs_a_journal(tmp_path):
@@ -81,11 +83,11 @@ def test_a_witness_that_cannot_count_effects_gives_no_duplicates_in_any_format()
         assert "perdido 0, duplicado —, inesperado 0, alterado —" in render(summary, form)
         assert "terminadas 200 + fallidas — + en curso — + perdidas 0" in render(summary, form)
     assert "Duplicado</th><td>—" in render(summary, "html")
-    assert list_rows(summary, "findings,,") == ["lost,0", "duplicated,0", "unexpected,0", "altered,0"]
+    assert list_rows(summary, "findings,,") == ["lost,0", "duplicated,", "unexpected,0", "altered,"]
     assert list_rows(summary, "unmeasured,findings,") == ["duplicated,True", "altered,True"]
-    assert list_rows(summary, "requirement,duplicated==0,observed,") == ["0"]
+    assert list_rows(summary, "requirement,duplicated==0,observed,") == [""]
     row = serialise_fault_run(play(run))
-    assert row["duplicated"] == 0
+    assert row["duplicated"] is None
     assert "duplicated" in row["unmeasured"]
     assert "perdidas 0 · duplicadas —" in format_summary_line(play(run))
 
@@ -105,18 +107,18 @@ def test_a_suite_that_is_known_only_by_its_url_has_no_findings_about_its_files()
 def test_the_clients_view_of_an_open_load_has_no_held_or_late_requests_and_no_longest_wait():
     fault_run = play(replace(make_shop_run(), trails={}, reconciliation=None))
     row = serialise_fault_run(fault_run)
-    assert [row[name] for name in ("held", "unknown", "outage", "lost", "duplicated")] == [0, 0, 0, None, None]
-    assert row["unmeasured"] == ["held", "unknown", "outage"]
+    assert row["unmeasured"] == ["lost", "duplicated", "held", "unknown", "outage"]
+    assert {row[name] for name in row["unmeasured"]} == {None}
     summary = fault_run.result.summary
     service = json.loads(render(summary, "json"))["service"]
-    assert (service["late"], service["unmeasured"]) == (0, ["late"])
-    assert "availability,service,late,0\nunmeasured,availability/service,late,True\n" in render(summary, "csv")
+    assert (service["late"], service["unmeasured"]) == (None, ["late"])
+    assert "availability,service,late,\nunmeasured,availability/service,late,True\n" in render(summary, "csv")
     assert "held" not in serialise_fault_run(play(make_shop_run()))["unmeasured"]
 
 
 def test_the_baseline_has_no_time_to_recover():
     baseline = play(make_shop_run(), NOTHING)
-    assert serialise_fault_run(baseline)["recovery"] == 0
+    assert serialise_fault_run(baseline)["recovery"] is None
     assert "recovery" in serialise_fault_run(baseline)["unmeasured"]
     assert format_summary_line(baseline).endswith("recuperación —")
     assert serialise_fault_run(play(make_shop_run()))["recovery"] == 0
@@ -130,12 +132,16 @@ def test_requests_without_a_known_result_give_no_availability(make):
     assert "Disponibilidad del servicio: —; no se sabe cómo terminó ninguna" in render(summary, "text")
     assert '<p class="figure">—' in render(summary, "html")
     assert {"availability/service,ratio,True", "downtime,outages,True"} <= set(list_rows(summary, "unmeasured,"))
+    published = json.loads(render(summary, "json"))
+    assert {published[part][name] for part in ("service", "timeline") for name in ("good", "ratio", "low")} == {None}
+    assert (published["downtime"]["outages"], published["latency"]["end_to_end"].get("p99")) == (None, None)
+    assert 'id="availability"' not in render(summary, "html")
     assert build_row(play(make()))[1:4] == ["—"] * 3
     during = serialise_fault_run(play(make()))["during"]
-    assert (during["good"], during["unmeasured"]) == (0, ["good", "low", "high", "by_time"])
+    assert (during["good"], during["unmeasured"]) == (None, ["good", "low", "high", "by_time"])
     search = Capacity((LoadProbe(10, False, False, False, {}),))
     (probe,) = serialise_search([SimpleNamespace(summary=summary, folder=Path("01"))], search, None, "rate")["probes"]
-    assert (probe["served"], probe["unmeasured"]) == (0, ["served"])
+    assert (probe["served"], probe["unmeasured"]) == (None, ["served"])
 
 
 @pytest.mark.parametrize(("make", "subjects"), [(make_unreadable_run, {"get"}), (make_client_limited_run, set())])
@@ -149,33 +155,27 @@ def test_a_comparison_leaves_out_what_one_run_did_not_measure(make, subjects):
 def test_an_outage_that_begins_with_the_last_request_has_no_duration():
     rows = render(judge(make_run(50, fails=lambda number: number == 49), "service>=99%"), "csv")
     assert "downtime,,outages,1" in rows
-    assert "downtime,,longest,0\nunmeasured,downtime,longest,True" in rows
+    assert "downtime,,longest,\nunmeasured,downtime,longest,True" in rows
 
 
-def is_answered_suite_run(summary):
-    return "experiment" not in summary["run"]["plan"] and not summary["latency"]["end_to_end"]["unanswered"]
-
-
-def test_todays_output_is_valid_in_the_schemas_of_every_release():
+def test_the_output_is_valid_in_the_published_schemas():
     runs = [read_run(folder) for folder in (FIXTURES / LAST / "runs").iterdir()]
     runs += [make_unreadable_run(), make_client_limited_run(), make_run(0), make_run(30, fails=bool)]
     summaries = [judge(run, "service>=99%", "duplicated==0", "masked>=99%", "end_to_end_p99<1s") for run in runs]
-    for path in list_schemas("summary-1.json"):
-        schema = Draft202012Validator(json.loads(path.read_text(encoding="utf-8")))
-        # The first release knew no other system, and left the unanswered requests out of its percentiles.
-        known = [summary for summary in summaries if FIRST not in path.parts or is_answered_suite_run(summary)]
-        assert known
-        errors = [error for summary in known for error in schema.iter_errors(json.loads(render(summary, "json")))]
-        assert [f"{error.json_path}: {error.message}" for error in errors] == [], path
-    for path in list_schemas("junit-1.xsd"):
-        schema = xmlschema.XMLSchema(path)
-        assert all(schema.is_valid(render(summary, "junit")) for summary in summaries), path
+    schema = Draft202012Validator(json.loads((SCHEMAS / "summary-1.json").read_text(encoding="utf-8")))
+    errors = [error for summary in summaries for error in schema.iter_errors(json.loads(render(summary, "json")))]
+    assert [f"{error.json_path}: {error.message}" for error in errors] == []
+    junit_schema = xmlschema.XMLSchema(SCHEMAS / "junit-1.xsd")
+    assert all(junit_schema.is_valid(render(summary, "junit")) for summary in summaries)
 
 
-def test_the_panel_shows_no_number_that_a_stored_summary_names_as_unmeasured(tmp_path):
+@pytest.mark.parametrize("placeholder", [None, 0])  # earlier releases stored a zero
+def test_the_panel_shows_no_number_that_a_stored_summary_names_as_unmeasured(tmp_path, placeholder):
     folder = write_run(make_client_limited_run(), tmp_path / "run")
     judge_folder(folder, ())
     stored = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+    stored["service"] |= dict.fromkeys(("good", "ratio", "low", "high"), placeholder)
+    stored["requirements"][0]["observed"] = placeholder
     row = panel_runs._describe_load_run(folder, stored)
-    assert stored["service"]["ratio"] == 0
-    assert (row["service"]["ratio"], row["requirements"][0]["observed"]) == (None, None)
+    assert row["service"] == {"good": None, "total": 200, "ratio": None, "low": None, "high": None}
+    assert row["requirements"][0]["observed"] is None
