@@ -83,16 +83,16 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
         title += [" · ", _("{n} hallazgos, el peor primero", n=count(len(in_request)))]
     return [
         OnPage([], [Bullets(leading_notes)]),
-        _build_list(title, in_request, trailing_notes, is_brief=is_brief),
-        _build_list(_("Predicciones para tareas que esta petición no ejecuta"), predictions, [], is_brief=is_brief),
+        _build_list(title, in_request, trailing_notes),
+        _build_list(_("Predicciones para tareas que esta petición no ejecuta"), predictions, []),
     ]
 
 
-def _build_list(title: Text, writers: Sequence["_FindingWriter"], notes: Sequence[Item], *, is_brief: bool) -> Section:
+def _build_list(title: Text, writers: Sequence["_FindingWriter"], notes: Sequence[Item]) -> Section:
     """Return findings and then notes under a title: as subsections on the page, and as bullets in the text formats."""
     sections = [writer.build_section() for writer in writers]
     sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]
-    items = [writer.build_item(is_brief=is_brief) for writer in writers]
+    items = [writer.build_item() for writer in writers]
     return Section(title, [OnPage(sections, [Bullets([*items, *notes])])])
 
 
@@ -137,10 +137,10 @@ class _FindingWriter:
         # Whether `--severity high` lets it pass.
         self._is_tolerated = report.is_high_only and finding.severity is Severity.LOW
 
-    def build_item(self, *, is_brief: bool) -> Item:
-        """Return the finding for the text formats. With `is_brief`, its lesser effects share a line.
+    def build_item(self) -> Item:
+        """Return the finding for the text formats. Its lesser effects share a line.
 
-        Only `--severity high` leaves out the bullets and gives a low finding one line, since scripts may read those.
+        Only `--severity high` leaves out the bullets and gives a low finding one line.
         """
         finding = self.finding
         report = self._report
@@ -153,15 +153,14 @@ class _FindingWriter:
         is_story_enough = report.is_high_only and bool(story)
         if not is_story_enough:
             children += finding_facts.explain_finding(finding, report)
-            bullets = finding_facts.list_bullets(finding, is_brief=is_brief)
+            bullets = finding_facts.list_bullets(finding, is_brief=True)
             children += [Item(line, tone=Tone.NEUTRAL) for line in bullets]
         children += self._list_main_source()
 
         # If no fault showed the harm, the remedy may cost more than it saves, as accepting pickle does.
         # A proof's brief report has no "Each risk in detail", so that price goes here.
         is_only_predicted = not finding.harms and not finding.is_shown
-        is_brief_proof = is_brief and bool(report.crashes)
-        children += self._list_advice(with_price=is_only_predicted and is_brief_proof)
+        children += self._list_advice(with_price=is_only_predicted and bool(report.crashes))
         return Item(title, children, self._choose_tone())
 
     def build_section(self) -> Section:
