@@ -5,13 +5,13 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
+from comun.stats.intervals import Interval
 from experimento.account.graph import Hop, TaskGraph
-from experimento.comparison.report import render_markdown
+from experimento.comparison.report import FORMATS
 from experimento.comparison.two_runs import Change, Figure
 from experimento.output.junit import serialise_suite
 from experimento.output.terminal import make_screen, to_rich_table
 from experimento.reports import account
-from experimento.stats.intervals import Interval
 
 
 @pytest.mark.parametrize("name", ["send[email]", "a[/x]", ":smile:", "a\\[b]"])
@@ -25,7 +25,7 @@ def test_a_console_does_not_interpret_a_name(name, capsys):
 def test_a_comparison_in_markdown_escapes_hops_and_requests(subject):
     name = "a|b <i>*c*</i> [d](e)"
     figure = Figure(name if subject == "hop" else subject, "p99", 1, 9, Interval(7, 9), Change.WORSE, request=name)
-    text = render_markdown("before", "after", [figure])
+    text = FORMATS["markdown"]("before", "after", [figure])
     assert not any(markup in text for markup in ("a|b", "<i>", "*c*", "[d]"))
     assert html.unescape(text).count(name) == 3  # the heading and both tables
 
