@@ -19,12 +19,13 @@ from typing import cast
 
 from benchmarks.processes import Durations, Times
 from benchmarks.simulate_verdicts import SEED, TARGET, Cell, print_table
+from comun.stats.intervals import ALPHA
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import RequirementResult
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import ALPHA, Flags
+from experimento.stats.intervals import Flags
 from experimento.stats.outage import parse_outage
 from experimento.stats.planning import make_goal
 from experimento.stats.requirements import parse_requirement

@@ -20,13 +20,14 @@ from typing import cast
 
 from benchmarks import processes
 from benchmarks.processes import Durations, Model, Rows, bursts_of, drifting, independent, outages_of
+from comun.stats.intervals import ALPHA, exact
 from experimento.comparison.two_runs import RANKS, estimate_percentiles
 from experimento.judgement.downtime import find_outages, judge_time
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import Measures
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, Flags, exact
+from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags
 from experimento.stats.requirements import parse_requirement
 from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import (

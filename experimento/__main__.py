@@ -104,7 +104,6 @@ class Commands(localized.Group):
         if cmd_name not in COMMANDS:
             return None
         command: click.Command = importlib.import_module(COMMANDS[cmd_name][0]).command
-        command.options_metavar = localized.OPTIONS
         if all(OPTION not in param.opts for param in command.params):
             lang_option = click.Option([OPTION], type=click.Choice(LANGUAGES), expose_value=False, hidden=True)
             command.params.append(lang_option)  # only an unsupported language reaches click, which rejects it

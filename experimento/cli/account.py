@@ -144,8 +144,8 @@ def command(
     longest: float,
     wait: float,
     outs: tuple[Path, ...],
-    transport_options: dict[str, Any] | None = None,
-    result_backend: str = "",
+    transport_options: dict[str, Any] | None,
+    result_backend: str,
     runs: Path,
     form: str,
 ) -> Exit:

@@ -29,7 +29,7 @@ from experimento.supervision.targets_keeper import TargetsKeeper
     help=N_("Escuchar también en este puerto TCP (BROKER_PORT); por omisión, solo en un socket Unix."),
 )
 @targets_option
-def command(port: int | None, targets_file: Path | None = None) -> Exit:
+def command(port: int | None, targets_file: Path | None) -> Exit:
     require_posix()
     settings = target_checks.apply_targets_option(Settings.load(), targets_file)
     keeper = TargetsKeeper(settings) if settings.targets else None

@@ -14,6 +14,7 @@ from comun.config.settings import Settings
 from comun.i18n import language
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.stats.intervals import ALPHA
 from experimento.capacity.probing import Prober, SearchStopped
 from experimento.capacity.report import (
     build_report,
@@ -36,7 +37,6 @@ from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.runs.records import ConnectionMode
-from experimento.stats.intervals import ALPHA
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.requirements import Requirement
 from experimento.system.reading import System
@@ -112,11 +112,11 @@ def command(
     texts: tuple[str, ...],
     probes: int,
     out: Path,
-    lockstep: bool = False,
-    arrivals: str = Arrivals.CONSTANT,
-    seed: int = 0,
-    outage: DeclaredOutage | None = None,
-    connections: str | None = None,
+    lockstep: bool,
+    arrivals: str,
+    seed: int,
+    outage: DeclaredOutage | None,
+    connections: str | None,
 ) -> Exit:
     """Run the search and report its result."""
     if start > highest:

@@ -100,11 +100,11 @@ def _report_unknown(error: Exception) -> int:
 def command(
     file: Path | None,
     wait: float,
-    experiment: Path = DEFAULT_FILE,
+    experiment: Path,
     *,
-    names: tuple[str, ...] = (),
-    nagios: bool = False,
-    liveness: bool = False,
+    names: tuple[str, ...],
+    nagios: bool,
+    liveness: bool,
 ) -> int:
     """Each kind of file imports only its own modules, because a liveness probe starts this often."""
     file = file or experiment

@@ -130,8 +130,8 @@ def command(
     changed: tuple[str, ...],
     anyway: bool,
     out: Path | None,
-    shows_all: bool = False,
-    title: str = "",
+    shows_all: bool,
+    title: str,
 ) -> Exit:
     allowed = set(Aspect) if anyway else {Aspect(item) for item in changed}
     if len(runs) == 1:

@@ -129,9 +129,9 @@ def command(
     seconds: float | None,
     before: Path | None,
     out: Path,
-    replay: Path | None = None,
-    severity: str | None = None,
-    overlaps: bool | None = None,
+    replay: Path | None,
+    severity: str | None,
+    overlaps: bool | None,
 ) -> Exit:
     is_high_only = severity == Severity.HIGH
     if replay:

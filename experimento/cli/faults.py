@@ -145,7 +145,7 @@ def _add_stock_options(function: Callable[..., Any]) -> Callable[..., Any]:
 @command.command("list", help=N_("Lista los fallos disponibles y sus requisitos."))
 @system_options.experiment
 @_services_option
-def list_command(described: System | None, services_file: Path | None = None) -> Exit:
+def list_command(described: System | None, services_file: Path | None) -> Exit:
     processes = _list_processes(services_file, _unless_suite(described), here=services_file is None)
     titles = [_("Fallo"), _("Qué se hace")]
     if (described := _unless_suite(described)) is not None:
@@ -212,7 +212,7 @@ def run_command(
     late: bool,
     described: System | None,
     out: Path,
-    services_file: Path | None = None,
+    services_file: Path | None,
     **_load: Any,
 ) -> Exit:
     program = _choose_program(services_file, stock=stock, late=late)
@@ -249,7 +249,7 @@ def suite_command(
     late: bool,
     described: System | None,
     out: Path,
-    services_file: Path | None = None,
+    services_file: Path | None,
     **_load: Any,
 ) -> Exit:
     program = _choose_program(services_file, stock=stock, late=late)

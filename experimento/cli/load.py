@@ -79,9 +79,9 @@ def command(
     name: str,
     out: Path,
     told: Path | None,
-    clock_step: float | None = None,
-    with_fault: bool = False,
-    until_stopped: bool = False,
+    clock_step: float | None,
+    with_fault: bool,
+    until_stopped: bool,
     **model: Any,
 ) -> Exit:
     arrival_option = choose_arrival_option(ctx)

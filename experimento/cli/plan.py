@@ -111,7 +111,7 @@ def command(
     rate: float | None,
     threads: int,
     pause: float,
-    arrivals: str = Arrivals.CONSTANT.value,
+    arrivals: str,
 ) -> Exit:
     if described and not _is_given(ctx, "requests"):
         requests = None  # the file's value is per user, not a total

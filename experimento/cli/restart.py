@@ -11,10 +11,8 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.supervision.restart import KILL_TIMEOUT, READY_TIMEOUT, send_signal, wait_for_replacement
+from experimento.supervision.restart import send_signal, wait_for_replacement
 from experimento.supervision.running import require_running_suite
-
-__all__ = ["KILL_TIMEOUT", "READY_TIMEOUT", "command", "wait_for_replacement"]
 
 
 @localized.command(

@@ -41,7 +41,7 @@ from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
         "Termina con 69 también si falla un proceso, el broker o un canal de alertas, o si la vigilancia se detuvo."
     ),
 )
-def command(*, check: bool = False) -> Exit:
+def command(*, check: bool) -> Exit:
     settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = find(settings)
     processes = suite.processes | external_workers.list_external_processes(suite)

@@ -34,7 +34,7 @@ from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, target_checks
-from experimento.supervision.foreground import LOG_DIRECTORY, build_welcome, supervise
+from experimento.supervision.foreground import build_welcome, supervise
 from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
@@ -46,8 +46,6 @@ from observatorio.watch.alerts.channels import Deliver, channels
 from observatorio.watch.alerts.failed_start import alert_failed_start
 from observatorio.watch.alerts.refusal import RefusalJudge
 from observatorio.watch.alerts.watchdog import Watchdog
-
-__all__ = ["LOG_DIRECTORY", "build_welcome", "command", "supervise"]
 
 # These remember the open alerts about the suite itself. With `--targets-fallback` they are in that folder, because a
 # container's VAR_DIR does not outlast a restart.
@@ -139,10 +137,10 @@ def command(
     receptors: int,
     verbose: bool,
     *,
-    services_file: Path | None = None,
-    reload: bool = False,
-    targets_file: Path | None = None,
-    fallback_dir: Path | None = None,
+    services_file: Path | None,
+    reload: bool,
+    targets_file: Path | None,
+    fallback_dir: Path | None,
 ) -> Exit:
     options = UpOptions(parts, port, host, receptors, verbose, services_file, reload, targets_file, fallback_dir)
     try:

@@ -12,10 +12,11 @@ from statistics import median_high
 
 import numpy as np
 
+from comun.stats.intervals import Interval
 from experimento.comparison.repetition import MIN_RUNS, Figures, Key, get_primary_stage, select_stage
 from experimento.comparison.tail import ALL_RANKS, USUAL_TAIL, choose_tail_rank
 from experimento.comparison.two_runs import FAMILY_ALPHA, Change
-from experimento.stats.intervals import Floats, Interval
+from experimento.stats.intervals import Floats
 
 MIN_HISTORY = 8  # runs; with seven, no permutation is rare enough to be significant
 _PERMUTATIONS = 999

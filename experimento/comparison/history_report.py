@@ -71,7 +71,6 @@ def render_json(runs: Sequence[Run], found: Sequence[Stretch]) -> str:
 
 
 FORMATS: dict[str, Callable[..., str]] = {"text": render_text, **markup_renderers(build_document), "json": render_json}
-render_markdown = FORMATS["markdown"]
 
 
 def _iter_rows(runs: Sequence[Run], stretches: Sequence[Stretch]) -> Iterator[Sequence[str]]:

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from statistics import fmean
 
 from comun.i18n.language import _
+from comun.stats.intervals import ALPHA
 from experimento.comparison.differences import Differences, compare_experiments
 from experimento.comparison.sides import ComparedRun, RunComparison, StoredFault
 from experimento.comparison.two_runs import Figure
@@ -20,7 +21,7 @@ from experimento.reports.judge_folder import read_requirements
 from experimento.reports.run_report import get_headline
 from experimento.reports.timeline_plot import FaultSpan
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import ALPHA, Flags, ShareSample, bound_rise
+from experimento.stats.intervals import Flags, ShareSample, bound_rise
 from experimento.stats.metrics import Benefit
 from experimento.stats.requirements import Requirement
 

@@ -109,7 +109,6 @@ def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
 
 
 FORMATS: dict[str, Callable[..., str]] = {"text": render_text, **markup_renderers(build_document), "json": render_json}
-render_markdown = FORMATS["markdown"]
 
 
 def finite_or_none(amount: float) -> float | None:

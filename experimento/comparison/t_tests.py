@@ -3,27 +3,22 @@
 Both return the interval of the difference, and the size of a change that they would detect with probability POWER.
 """
 
-from collections.abc import Sequence
 from math import inf, isfinite, pi, sin, sqrt
 
 import numpy as np
 
-from experimento.stats.intervals import Floats, Interval
+from comun.stats.intervals import Interval
+from experimento.stats.intervals import Floats
 
 POWER = 0.8
 
 
-def run_welch_test(
-    one: Floats, other: Floats, alpha: float, least: Sequence[float] = (0.0, 0.0)
-) -> tuple[Interval, float]:
-    """Compare two means by Welch's test (1947). `least` is a floor on each side's variance.
+def run_welch_test(one: Floats, other: Floats, alpha: float) -> tuple[Interval, float]:
+    """Compare two means by Welch's test (1947).
 
     Both results are infinite if any value is, or if the variance is zero, which says nothing about the next run.
     """
-    parts = [
-        max(float(side.var(ddof=1)), floor) / len(side) if np.isfinite(side).all() else inf
-        for side, floor in zip((one, other), least, strict=True)
-    ]
+    parts = [float(side.var(ddof=1)) / len(side) if np.isfinite(side).all() else inf for side in (one, other)]
     error = sqrt(sum(parts))
     if not error or not isfinite(error):
         return Interval(-inf, inf), inf

@@ -10,10 +10,11 @@ from math import inf, isfinite, sqrt
 
 import numpy as np
 
+from comun.stats.intervals import Interval, exact
 from experimento.comparison.tail import ALL_RANKS, USUAL_TAIL, choose_tail_rank, measure_ranks
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import CLIENT_STAGES, PERCENTILES, pick_percentile
-from experimento.stats.intervals import Flags, Floats, Interval, binomial_quantile, design_effect, exact, is_clustered
+from experimento.stats.intervals import Flags, Floats, binomial_quantile, design_effect, is_clustered
 
 FAMILY_ALPHA = 0.05  # family-wise error rate: probability of any false change between equivalent runs
 

@@ -42,7 +42,7 @@ from experimento.faults.catalogue import Fault
 from experimento.faults.early_end import EndWatch, make_end_check
 from experimento.faults.experiment import RepeatPlan
 from experimento.faults.guard import Guard
-from experimento.faults.injections import FULL, INJECTIONS, QUIET, has_records, release_clients, start_load
+from experimento.faults.injections import INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
 from experimento.faults.support import require_supported
@@ -57,10 +57,6 @@ from experimento.supervision import fault_events, fault_history, rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import send_one_request
-
-__all__ = ["FULL", "QUIET", "after_experiment_control", "after_method_control", "before_experiment_control",
-           "close_run", "end", "inject", "load", "loading", "open_run", "repeat", "steady", "verdict",
-           "watch"]  # fmt: skip
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
@@ -154,7 +150,8 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
     time.sleep(seconds)
 
 
-def load(  # noqa: PLR0917 - the first five are positional in released versions
+def load(
+    *,
     threads: int | None = None,
     requests_each: int | None = None,
     pause: float | None = None,
@@ -163,7 +160,10 @@ def load(  # noqa: PLR0917 - the first five are positional in released versions
     options: Sequence[str] = (),
     configuration: Configuration = None,
 ) -> int:
-    """Run the `load` command with these options, wait for it and return its exit code. Raises SuiteError."""
+    """Run the `load` command with these options, wait for it and return its exit code. Raises SuiteError.
+
+    Some exported files give `threads`, `requests_each` and `pause` in place of `options`.
+    """
     state = _get_state(configuration)
     with state.step():
         scope = FaultScope.of(configuration)

@@ -62,7 +62,7 @@ from experimento.output.document import (
     Table,
     Text,
 )
-from experimento.output.terminal import Paint, plain, render_items
+from experimento.output.terminal import render_items
 from experimento.reports import page
 from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot
@@ -477,6 +477,6 @@ def format_summary_line(played: FaultRun) -> str:
     )
 
 
-def list_requirement_lines(played: FaultRun, paint: Paint = plain) -> list[str]:
+def list_requirement_lines(played: FaultRun) -> list[str]:
     """Return the fault's checklist as lines: warnings, failed conditions, and then one line per requirement."""
-    return list(render_items(list_checks(played, explains_met=False), paint))
+    return list(render_items(list_checks(played, explains_met=False)))

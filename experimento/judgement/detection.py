@@ -7,6 +7,7 @@ import numpy as np
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.stats.intervals import exact
 from comun.text import clean
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import Detection, FalseAlarms, MissShare, Percentile, RepetitionEntry, ReportTimes
@@ -14,7 +15,7 @@ from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.stats import intervals
-from experimento.stats.intervals import Floats, exact
+from experimento.stats.intervals import Floats
 from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.requirements import Requirement
 

@@ -9,6 +9,7 @@ from math import ceil, exp, inf
 from comun.config.durations import spoken
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
+from comun.stats.intervals import ALPHA, Interval, exact
 from experimento.judgement import detection
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
@@ -16,7 +17,6 @@ from experimento.judgement.requirements import COMPLIES, decide_count, make_resu
 from experimento.runs.detection import Observations, OwnFaults, Sighting
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import ALPHA, Interval, exact
 from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict, compare_with_target

@@ -11,10 +11,11 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from comun.stats.intervals import ALPHA, Interval
 from experimento.judgement.measures import compute_time_weights
 from experimento.judgement.models import OutageEntry, TimeAvailability
 from experimento.runs.records import Record, RequestOutcome
-from experimento.stats.intervals import ALPHA, Flags, Floats, Interval
+from experimento.stats.intervals import Flags, Floats
 from experimento.stats.time_claim import compute_gaps
 from experimento.stats.verdict import Verdict, compare_with_target, is_plain_failure, is_wide_miss
 

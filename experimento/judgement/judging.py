@@ -9,6 +9,7 @@ from numpy.typing import NDArray
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
+from comun.stats.intervals import ALPHA, exact
 from experimento.judgement.accounting import explain_unreconciled, judge_count
 from experimento.judgement.added_answers import (
     AnswerComparison,
@@ -55,7 +56,7 @@ from experimento.judgement.wording import (
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import ALPHA, Flags, Floats, binomial_p_value, exact, is_clustered, longest_failure_run
+from experimento.stats.intervals import Flags, Floats, binomial_p_value, is_clustered, longest_failure_run
 from experimento.stats.metrics import Metric, MetricKind, Source, find_metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import Requirement

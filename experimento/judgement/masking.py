@@ -10,11 +10,12 @@ from typing import NamedTuple
 import numpy as np
 
 from comun.i18n.language import _
+from comun.stats.intervals import Interval, exact
 from experimento.judgement.measures import Measures, flag_unjudged
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import Flags, Interval, exact
+from experimento.stats.intervals import Flags
 from experimento.stats.verdict import Estimate, estimate_rate
 
 DEFAULT_HOLD = (

@@ -16,6 +16,7 @@ import numpy as np
 from comun import formats
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
+from comun.stats.intervals import exact
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import (
@@ -74,7 +75,7 @@ from experimento.runs.latency import END_TO_END
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import Flags, exact
+from experimento.stats.intervals import Flags
 from experimento.stats.metrics import Metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import DEFAULT, Requirement

@@ -6,6 +6,7 @@ from typing import cast
 import numpy as np
 from numpy.typing import NDArray
 
+from comun.stats.intervals import lower_bounds, upper_bounds
 from experimento.judgement.measures import (
     Measures,
     flag_untimed,
@@ -16,7 +17,7 @@ from experimento.judgement.models import (
 )
 from experimento.runs.latency import CLIENT_STAGES, END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats, lower_bounds, upper_bounds
+from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats
 
 _STEPS = (0.1, 0.2, 0.5, 1, 2, 5, 10, 30, 60, 300, 600, 1800, 3600)  # possible timeline steps, in seconds
 _POINTS = 200  # maximum timeline points

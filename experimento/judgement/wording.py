@@ -528,11 +528,11 @@ def format_sentences(reason: str, quotations: Iterable[str] = ()) -> str:
     return " ".join(f"{capitalise_first(clause).removesuffix('.')}." for clause in clauses)
 
 
-def format_inline_reason(reason: str, quotations: Iterable[str] = ()) -> str:
+def format_inline_reason(reason: str) -> str:
     """Write a reason for the brackets of a line. A long one becomes sentences."""
     if len(reason.split(" ")) <= _LONG_SENTENCE:
         return reason
-    sentences = format_sentences(reason, quotations)
+    sentences = format_sentences(reason)
     return reason[0] + sentences[1:].removesuffix(".")
 
 

@@ -6,9 +6,9 @@ from math import ceil
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.quoting import join_masked
+from comun.stats.intervals import ALPHA
 from comun.text import clean
 from experimento.judgement.models import Summary
-from experimento.stats.intervals import ALPHA
 from experimento.stats.metrics import find_metric
 from experimento.stats.planning import make_goal
 

@@ -98,7 +98,6 @@ def build_document(summary: Summary, *, for_terminal: bool = False) -> Document:
 
 
 MARKUP_RENDERERS = markup_renderers(build_document)
-render_markdown = MARKUP_RENDERERS["markdown"]
 
 
 def render_text(summary: Summary, paint: Paint = plain, width: int = terminal.WIDE) -> str:

@@ -12,8 +12,6 @@ from numpy.typing import ArrayLike, NDArray
 
 from comun.stats.intervals import ALPHA, Interval, exact, lower_bounds, upper_bounds
 
-__all__ = ["ALPHA", "Interval", "exact", "lower_bounds", "upper_bounds"]  # shared with the dashboard
-
 Floats = NDArray[np.float64]
 Flags = NDArray[np.bool_]
 
@@ -25,7 +23,7 @@ _MIN_FAILURES = 10  # minimum number of failures that shows how they are distrib
 _CHANCE_THRESHOLD = 0.05
 
 
-def bounds_against_outages(failures: int, total: int, outage: int, alpha: float = ALPHA) -> Interval:
+def bounds_against_outages(failures: int, total: int, outage: int) -> Interval:
     """Return bounds on the success rate if outages start at random and hit at most `outage` requests each.
 
     The number of outages is Poisson distributed (Garwood 1936), and F failures imply at least F / outage outages.
@@ -36,8 +34,8 @@ def bounds_against_outages(failures: int, total: int, outage: int, alpha: float 
 
     outages = failures / outage
     size = outage / total
-    fewest = float(gammaincinv(outages, alpha)) if failures else 0.0
-    return Interval(max(0.0, 1 - size * float(gammainccinv(outages + 1, alpha))), max(0.0, 1 - size * fewest))
+    fewest = float(gammaincinv(outages, ALPHA)) if failures else 0.0
+    return Interval(max(0.0, 1 - size * float(gammainccinv(outages + 1, ALPHA))), max(0.0, 1 - size * fewest))
 
 
 def binomial_quantile(chance: float, sizes: ArrayLike, shares: ArrayLike) -> Floats:

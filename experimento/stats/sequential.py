@@ -9,8 +9,9 @@ from typing import Any, NamedTuple
 from comun.errors import ConfigurationError
 from comun.i18n.figures import percent
 from comun.i18n.language import _
+from comun.stats.intervals import ALPHA
 from comun.stats.sequential import RateEvidence
-from experimento.stats.intervals import ALPHA, MIN_EFFECTIVE_SIZE, infer_outage_size
+from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, infer_outage_size
 from experimento.stats.outage import read_declared_outage
 from experimento.stats.time_claim import is_proven_sequentially
 from experimento.stats.verdict import Verdict, is_plain_failure, measure_progress

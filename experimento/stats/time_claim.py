@@ -14,9 +14,10 @@ from numpy.typing import NDArray
 
 from comun.config.durations import spoken
 from comun.i18n.language import _
+from comun.stats.intervals import ALPHA
 from comun.stats.sequential import RateEvidence
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import ALPHA, Flags, Floats
+from experimento.stats.intervals import Flags, Floats
 from experimento.stats.outage import read_declared_outage
 from experimento.stats.verdict import Verdict
 

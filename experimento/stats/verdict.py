@@ -12,17 +12,15 @@ import numpy as np
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.stats.intervals import ALPHA, Interval, exact
 from experimento.stats.intervals import (
-    ALPHA,
     MIN_EFFECTIVE_SIZE,
     Flags,
     Floats,
-    Interval,
     binomial_p_value,
     binomial_quantile,
     bounds_against_outages,
     design_effect,
-    exact,
     infer_outage_size,
     is_clustered,
     longest_failure_run,

@@ -84,7 +84,7 @@ def read(var_dir: Path) -> LastRun | None:
 def describe_restart(var_dir: Path, suite: _StoppedSuite) -> str:
     """Return the message for a suite that has been stopped: how to start it again as it was."""
     run = read(var_dir)
-    if run is None or run.pid != suite.pid:  # an earlier release started it
+    if run is None or run.pid != suite.pid:  # its record could not be written
         run = LastRun(0, ["up"], suite.receptor.get("TARGETS", ""), [], [])
     return _("La suite se ha detenido. Se arranca de nuevo con: {command}", command=_describe_command(run))
 

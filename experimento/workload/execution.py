@@ -16,8 +16,9 @@ from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome, are_refusals
 from experimento.stats.formatting import format_duration
 from experimento.stats.sequential import OrderedTest, StopRule
+from experimento.workload.client import LATE
 from experimento.workload.live import LiveStats
-from experimento.workload.load import LATE, ClosedModel, GeneratorStats, LoadGenerator, OpenModel
+from experimento.workload.load import ClosedModel, GeneratorStats, LoadGenerator, OpenModel
 
 BatchCallback = Callable[[list[Record], ProgressBar], None]  # callback for each batch of new records
 _MIN_DENIALS = 5  # minimum requests before a load is stopped because access is denied

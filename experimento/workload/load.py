@@ -18,14 +18,12 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from experimento.runs.records import ConnectionMode, Record
 from experimento.system.reading import System
-from experimento.workload import client
 from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
-from experimento.workload.client import LoadClient, make_fifo_pool, make_lifo_pool
+from experimento.workload.client import LATE, LoadClient, make_fifo_pool, make_lifo_pool
 from experimento.workload.replay import read_arrival_times
 
 TICK = 0.1  # seconds between polls for completed requests
 ABORT_TIMEOUT = 2.0  # seconds to wait for the event loop to stop after an abort
-LATE = client.LATE
 JITTER = 0.5  # pauses vary by ±50 %: the spread is one whole pause, so requests cover every phase
 _BUSY = 0.85  # share of one core from which the event loop, not the service, sets the pace
 _LATE_SHARE = 0.01

@@ -139,13 +139,13 @@ def test_the_comparisons_of_two_runs_of_two_groups_and_of_a_history() -> None:
         "several": compare_runs(usual[:4], slower[:4]),
     }
     told = [comparison_report.render_text("antes", "después", found, coloured) for found in ways.values()]
-    told += [comparison_report.render_markdown("antes", "después", found) for found in ways.values()]
+    told += [comparison_report.FORMATS["markdown"]("antes", "después", found) for found in ways.values()]
     runs = [
         make_run(600, seed=seed, name=f"ejecución-{seed}", made_with={"commit": f"{seed // 4:040}"})
         for seed in range(16)
     ]
     changed = split_history(collect_figures([*usual, *slower]))
-    told += [history_report.render_text(runs, changed, coloured), history_report.render_markdown(runs, changed)]
+    told += [history_report.render_text(runs, changed, coloured), history_report.FORMATS["markdown"](runs, changed)]
     assert_golden("comparisons", "\n".join(told))
 
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from http import HTTPStatus
 from pathlib import Path
 
-from comun.http.body import BODY_LIMIT as BODY_READ
 from comun.http.client import REDIRECTS, Response, request
 from comun.http.client import parse_url as prepare
 from comun.http.connection import Connection, Destination
@@ -17,8 +16,6 @@ from experimento.system.request.answers import Answer
 from experimento.system.request.http_request import RequestTemplate
 from experimento.system.request.session import Credentials, Session
 from experimento.workload.refusals import Refusal, RefusalLog, make_refusal
-
-__all__ = ["BODY_READ", "HttpTransport", "HttpTransportFactory", "prepare"]
 
 _CREDENTIAL = re.compile("authorization|cookie|token|csrf|xsrf|api-?key", re.IGNORECASE)  # header names
 

@@ -8,8 +8,9 @@ import numpy as np
 import pytest
 
 from benchmarks.simulate_comparison import count_share_changes
+from comun.stats.intervals import Interval
 from experimento.comparison.repetition import compare_runs
-from experimento.comparison.report import render_json, render_markdown, render_text
+from experimento.comparison.report import FORMATS, render_json, render_text
 from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import (
     Change,
@@ -25,7 +26,6 @@ from experimento.comparison.two_runs import (
 from experimento.judgement.measures import Measures, measure_run
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.intervals import Interval
 from tests.support.made_run import make_run
 
 
@@ -264,7 +264,7 @@ def test_the_table_says_what_changed_and_by_how_much() -> None:
 
 def test_the_comment_for_a_pull_request_folds_what_did_not_change() -> None:
     figures = compare_two_runs(measure_run(make_run(300)), measure_run(make_run(300, seed=2)))
-    text = render_markdown("antes", "después", figures)
+    text = FORMATS["markdown"]("antes", "después", figures)
     assert text.startswith("## Sin cambio real\n")
     assert text.count("\n| =") + text.count("\n| ?") == len(figures)
     assert text.index("<details>") < text.index("| = |")

@@ -8,7 +8,7 @@ import pytest
 
 from benchmarks.simulate_comparison import split
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes, split_history
-from experimento.comparison.history_report import render_json, render_markdown, render_text
+from experimento.comparison.history_report import FORMATS, render_json, render_text
 from experimento.comparison.two_runs import Change
 from experimento.runs.run_folder import Run
 
@@ -69,7 +69,7 @@ def test_the_commit_is_told_in_a_sentence_and_in_a_table() -> None:
         "extremo es un 25\u202f% peor."
     )
     assert "run-6               cccccccccccc            6" in text
-    assert render_markdown(runs(12, "aaabbbcccddd"), found).startswith("## Desde el commit cccccccccccc, ")
+    assert FORMATS["markdown"](runs(12, "aaabbbcccddd"), found).startswith("## Desde el commit cccccccccccc, ")
 
 
 def test_the_json_lists_the_runs_and_changes_of_each_stretch() -> None:

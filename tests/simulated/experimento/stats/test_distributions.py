@@ -4,8 +4,9 @@ import numpy as np
 import pytest
 import scipy  # loads `stats` on first use
 
+from comun.stats.intervals import exact
 from experimento.judgement.downtime import bound_poisson_mean, judge_time
-from experimento.stats.intervals import binomial_quantile, exact
+from experimento.stats.intervals import binomial_quantile
 from experimento.stats.verdict import judge_rate
 from tests.unit.experimento.judgement.test_downtime import SECOND, outages
 from tests.unit.experimento.stats.test_verdict import outcomes, spread

@@ -38,7 +38,7 @@ from benchmarks.simulate_verdicts import (
     until_decided,
     watched,
 )
-from experimento.stats.intervals import ALPHA, exact
+from comun.stats.intervals import ALPHA, exact
 from experimento.stats.verdict import count_requests_needed
 
 pytestmark = pytest.mark.extended

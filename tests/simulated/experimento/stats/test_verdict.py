@@ -5,7 +5,7 @@ from itertools import islice
 import numpy as np
 import pytest
 
-from experimento.stats.intervals import exact
+from comun.stats.intervals import exact
 from experimento.stats.sequential import OrderedTest, SequentialTest, make_ordered_test
 from experimento.stats.verdict import Verdict, compare_with_target, estimate_extra_requests
 from experimento.workload.load import ClosedModel

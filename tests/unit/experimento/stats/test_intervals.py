@@ -4,15 +4,13 @@ from math import comb
 import numpy as np
 import pytest
 
+from comun.stats.intervals import exact, lower_bounds, upper_bounds
 from experimento.stats.intervals import (
     count_failure_runs,
     design_effect,
     dispersion_p_value,
-    exact,
     is_clustered,
-    lower_bounds,
     runs_p_value,
-    upper_bounds,
 )
 
 

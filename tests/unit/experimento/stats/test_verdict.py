@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.stats.intervals import Interval
+from comun.stats.intervals import Interval
 from experimento.stats.outage import count_affected_requests, parse_outage
 from experimento.stats.sequential import (
     MinimumSample,
