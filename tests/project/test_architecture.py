@@ -169,9 +169,9 @@ def test_nothing_happens_at_import_but_in_launchers(modules: list[Module]) -> No
 
 
 def test_no_text_is_translated_at_import(modules: list[Module]) -> None:
-    """It would stay in the language of that moment. The entry point chooses the language before anything else."""
+    """It would stay in the language of that moment."""
     translating = {module.name for module in modules if {"_", "ngettext"} & set(calls_at_import(module.tree))}
-    assert translating == {"experimento.__main__"}
+    assert translating == set()
 
 
 def test_a_module_of_a_role_imports_whatever_the_settings() -> None:
