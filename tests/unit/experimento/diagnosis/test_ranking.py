@@ -171,8 +171,8 @@ def test_a_leftover_is_named_and_fails_nothing():
     formerly_accepted = judged([stray], accept(SQL, task="web", outcome="lost"))
     assert choose_exit_code(formerly_accepted) is Exit.MET
     assert "<failure" not in render_junit(formerly_accepted)
-    findings = text_of(judged([stray, loss(MAIL)])).partition("Qué puede salir mal")[2]
-    assert findings.index("Resto") < findings.index("`uploads/*.csv`, web.py:1") < findings.index("1. ")
+    text = text_of(judged([stray, loss(MAIL)]))
+    assert text.index("Resto") < text.index("`uploads/*.csv`, web.py:1") < text.index("Qué puede salir mal")
 
 
 def test_a_finding_shows_the_tasks_own_line_before_its_helpers(tmp_path):
