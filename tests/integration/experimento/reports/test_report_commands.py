@@ -64,7 +64,7 @@ def test_each_requirement_has_the_colour_of_its_verdict(folder: Path, requiremen
     report(folder, "--require", requirement)
     summary = json.loads((folder / SUMMARY).read_text(encoding="utf-8"))
     shown = render_text(summary, lambda text, name: f"<{name}>{text}</{name}>")
-    assert re.search(rf"<{colour}>[✓✕≈] {requirement}: [a-z ]+</{colour}> \(", shown)
+    assert re.search(rf"<{colour}>[✓✕≈] {requirement}: [a-z ]+ · observado: [^<]+</{colour}>\n", shown)
 
 
 def report(*arguments: str | Path) -> Result:

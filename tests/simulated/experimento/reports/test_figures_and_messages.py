@@ -77,7 +77,8 @@ def test_every_figure_of_a_load_lies_inside_its_interval(seed):
     for result in summary["requirements"]:
         assert_inside(result["observed"], result)
     timeline = summary["timeline"]
-    for ratio, low, high in zip(timeline["ratio"], timeline["low"], timeline["high"], strict=True):
+    assert (timeline["ratio"] is None) == (summary["service"]["good"] is None)
+    for ratio, low, high in zip(*(timeline[name] or () for name in ("ratio", "low", "high")), strict=True):
         assert low <= ratio <= high
     if proven := summary["downtime"]["proven"]:
         assert_inside(summary["service"]["by_time"], proven)
