@@ -12,7 +12,8 @@ from experimento.judgement.models import Accounting, Latency, Share, Summary
 from experimento.judgement.witness_times import is_work_untimed
 from experimento.runs.latency import GET
 from experimento.runs.run_folder import FINDINGS, Run
-from experimento.stats.metrics import Metric
+from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.verdict import Verdict
 
 FILE_FINDINGS = ("duplicated", "unexpected", "altered")  # in the suite, these compare the two files with the ledger
 
@@ -66,6 +67,10 @@ def drop_unmeasured_figures(summary: Summary, run: Run, measures: Measures) -> N
         mark_unmeasured(summary["service"], "late")
     if measures.is_unjudged:
         _drop_service_figures(summary, measures)
+    for item in summary["requirements"]:
+        is_open_count = item["kind"] == MetricKind.COUNT.value and item["verdict"] == Verdict.INCONCLUSIVE
+        if is_open_count and item["observed"] == 0:  # "at least 0" says nothing
+            mark_unmeasured(item, "observed")
     downtime = summary["downtime"]
     if summary["service"]["ratio"] is None:
         mark_unmeasured(downtime, "down", "outages", "longest", "proven")

@@ -121,7 +121,10 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
     plan = _as_mapping(run.get("plan"))
     good, total = (int(_as_number(service.get(name)) or 0) for name in ("good", "total"))
     ratio, low, high = (_as_number(_get_measured(service, name), 1) for name in ("ratio", "low", "high"))
-    is_unmeasured = total > 0 and ratio is None
+    is_unjudged = 0 < total <= _count_unknown_results(summary)  # the first releases stored 0 %, without a mark
+    if is_unjudged:
+        ratio = low = high = None
+    served = None if total and ratio is None else good
     threads, requests, rate, duration = (_as_number(plan.get(name)) for name in LOAD_FIELDS)
     run_row: responses.Run = {
         "name": clean(folder.name, 128),
@@ -133,8 +136,8 @@ def _describe_load_run(folder: Path, summary: Mapping[str, Any]) -> responses.Ru
         "interrupted": run.get("interrupted") is True,
         "acceptance_only": service.get("basis") == "accepted" and "experiment" not in plan,
         "asked": {"threads": threads, "requests": requests, "rate": rate, "duration": duration},
-        "service": {"good": None if is_unmeasured else good, "total": total, "ratio": ratio, "low": low, "high": high},
-        "requirements": _list_requirements(summary),
+        "service": {"good": served, "total": total, "ratio": ratio, "low": low, "high": high},
+        "requirements": _list_requirements(summary, is_unjudged=is_unjudged),
         "faults": [],
         "report": False,
     }
@@ -167,18 +170,35 @@ def _describe_fault_run(folder: Path, document: Mapping[str, Any]) -> responses.
     return _mark_if_partly_read(run_row, rows)
 
 
-def _list_requirements(document: Mapping[str, Any]) -> list[responses.JudgedRequirement]:
+def _list_requirements(document: Mapping[str, Any], *, is_unjudged: bool = False) -> list[responses.JudgedRequirement]:
     """Return each judged requirement with its observed figure: a share, microseconds, a count or a rate per second."""
     return [
         {
             "text": text,
             "kind": item["kind"] if item.get("kind") in REQUIREMENT_KINDS else None,
             "verdict": _as_verdict(item.get("verdict")),
-            "observed": _as_number(_get_measured(item, "observed")),
+            "observed": _read_observed(item, is_unjudged=is_unjudged),
         }
         for item in _as_mappings(document.get("requirements"))
         if (text := _as_text(item.get("text")))
     ]
+
+
+def _read_observed(requirement: Mapping[str, Any], *, is_unjudged: bool) -> float | None:
+    """Return a requirement's figure; None for a stored 0 that is no measurement, even if nothing marks it."""
+    observed = _as_number(_get_measured(requirement, "observed"))
+    is_open_count = requirement.get("kind") == "count" and requirement.get("verdict") == "inconclusive"
+    is_unknown_share = is_unjudged and requirement.get("kind") == "share"
+    return None if observed == 0 and (is_open_count or is_unknown_share) else observed
+
+
+def _count_unknown_results(summary: Mapping[str, Any]) -> float:
+    """Count the requests that a limit of the client ended, or whose end no source knows."""
+    counts = (
+        _as_mapping(summary.get("requests")).get("unjudged"),
+        _as_mapping(summary.get("accounting")).get("unknown"),
+    )
+    return sum(_as_number(number) or 0 for number in counts)
 
 
 def _get_measured(figures: Mapping[str, Any], name: str) -> Any:

@@ -62,7 +62,9 @@ def test_a_buffered_log_refutes_no_time_and_the_report_says_how_to_flush_it(flus
     summary = judge(run)
 
     assert list_verdicts(run) == ["inconclusive"] * 4
-    assert summary["time_without_service"]["unmeasured"] == ["longest"]
+    outage = summary["time_without_service"]
+    assert (outage["unmeasured"], outage["longest"], outage["gaps"][0]["duration"]) == (["longest"], None, None)
+    assert "time_without_service,,longest,\n" in formats.render(summary, "csv")
     assert not summary["service"]["late"]
     assert "flush=True" in formats.render(summary, "html")
 

@@ -22,7 +22,6 @@ from experimento.faults.runner import FaultRun
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
-from experimento.reports.judge_folder import judge_folder
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import read_run
 from experimento.runs.trails import Trail
@@ -30,7 +29,7 @@ from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from observatorio.panel import runs as panel_runs
-from tests.support.made_run import START, make_run, write_run
+from tests.support.made_run import START, make_run
 from tests.support.releases import FIXTURES, LAST
 
 SCHEMAS = Path(__file__).parents[4] / "docs/schemas"
@@ -169,13 +168,19 @@ def test_the_output_is_valid_in_the_published_schemas():
     assert all(junit_schema.is_valid(render(summary, "junit")) for summary in summaries)
 
 
-@pytest.mark.parametrize("placeholder", [None, 0])  # earlier releases stored a zero
-def test_the_panel_shows_no_number_that_a_stored_summary_names_as_unmeasured(tmp_path, placeholder):
-    folder = write_run(make_client_limited_run(), tmp_path / "run")
-    judge_folder(folder, ())
-    stored = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
-    stored["service"] |= dict.fromkeys(("good", "ratio", "low", "high"), placeholder)
-    stored["requirements"][0]["observed"] = placeholder
-    row = panel_runs._describe_load_run(folder, stored)
+def test_a_count_that_may_still_rise_from_zero_is_unmeasured():
+    (item,) = judge(make_shop_run(available=199, in_flight=1), "lost==0")["requirements"]
+    assert (item["verdict"], item["observed"], item["unmeasured"]) == ("inconclusive", None, ["observed"])
+
+
+@pytest.mark.parametrize("make", [make_unreadable_run, make_client_limited_run])
+@pytest.mark.parametrize(("stored_value", "is_marked"), [(None, True), (0, True), (0, False)])  # as releases stored it
+def test_the_panel_shows_no_number_for_an_unmeasured_figure(tmp_path, make, stored_value, is_marked):
+    stored = json.loads(render(judge(make(), "service>=99%", "lost==0"), "json"))
+    for figures in (stored["service"], *stored["requirements"]):
+        figures.update(dict.fromkeys(figures.get("unmeasured", ()), stored_value))
+        if not is_marked:
+            figures.pop("unmeasured", None)
+    row = panel_runs._describe_load_run(tmp_path, stored)
     assert row["service"] == {"good": None, "total": 200, "ratio": None, "low": None, "high": None}
-    assert row["requirements"][0]["observed"] is None
+    assert [item["observed"] for item in row["requirements"]] == [None, None]
