@@ -23,7 +23,7 @@ import psutil
 import redis
 
 from benchmarks.stand import Stand
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento.account.brokers import snapshot as broker
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.outcomes import Account, Outcome

@@ -20,7 +20,7 @@ from typing import NamedTuple
 import click
 
 from benchmarks.account_journals import WORKLOADS, Application
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 _SHARE = click.FloatRange(0, 1)
 _KIB = 1 if sys.platform == "darwin" else 1024  # the unit of ru_maxrss

@@ -22,7 +22,7 @@ import numpy as np
 import psutil
 from scipy.stats import t
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento.supervision import broker as embedded
 from experimento.supervision.broker import find_free_port
 from experimento.supervision.probes import Probes

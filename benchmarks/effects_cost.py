@@ -26,7 +26,7 @@ from celery import Celery
 from benchmarks.accounting_cost import row, running
 from celery_accounting import pause
 from celery_accounting.effects.record import RUN_BOUNDARY, SUFFIX, parse
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento.supervision import broker as embedded
 from experimento.supervision.broker import find_free_port
 from experimento.supervision.probes import Probes

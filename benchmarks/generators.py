@@ -10,7 +10,7 @@ from benchmarks import contestants
 from benchmarks.measure import Measured
 from benchmarks.scenarios import Plan, Say
 from benchmarks.stand import BenchmarkFailed, Stand, prepare_interpreter
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 SERVERS = ("ceiling", "suite")
 _DRIVE = ROOT / "benchmarks" / "drive.py"

@@ -16,8 +16,9 @@ from typing import Self
 
 import psutil
 
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
 from comun.errors import SuiteError
+from comun.installation import ROOT
 from experimento.supervision.broker import find_binary, is_port_free
 
 GRACE = 10.0  # seconds for killed processes to be gone

@@ -17,7 +17,6 @@ from typing import Any, BinaryIO, NamedTuple, TextIO, cast
 from comun.i18n.language import _
 from comun.inputs.text_reader import GIB, MIB, TooLarge, read_bounded, refuse_if_out_of_memory
 from comun.reasons import WORDS, reason
-from comun.reasons import describe_error as describe_error  # noqa: PLC0414 a public name of this module
 
 if sys.platform != "win32":
     import fcntl

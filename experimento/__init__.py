@@ -1,3 +1,1 @@
 """The experiment tools: start the suite, generate load, inject faults, reconcile requests and judge the results."""
-
-import comun  # noqa: F401 registers the old import paths

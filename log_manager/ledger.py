@@ -38,6 +38,7 @@ from comun.ledger_format import (
     has_rotated,
 )
 from comun.messages import Hop, Status
+from comun.reasons import describe_error
 from log_manager.files import AppendedFile
 from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
@@ -272,7 +273,7 @@ class Ledger:
                     if db.in_transaction:
                         db.execute("ROLLBACK")
             except OSError as exc:
-                raise FilesUnavailable(f"no se puede escribir: {own.describe_error(exc)}") from exc
+                raise FilesUnavailable(f"no se puede escribir: {describe_error(exc)}") from exc
             except sqlite3.Error as exc:
                 raise FilesUnavailable(f"no se puede escribir: {exc}") from exc
 

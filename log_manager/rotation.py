@@ -10,8 +10,8 @@ import sqlite3
 from os.path import lexists
 from pathlib import Path
 
-from comun import files
 from comun.ledger_format import LOGS, ROTATION_SCHEMA, Committed, has_rotated, name_rotated_file
+from comun.reasons import describe_error
 
 log = logging.getLogger(__name__)
 
@@ -88,7 +88,7 @@ class Rotation:
     def _warn(self, path: Path, action: str, exc: OSError) -> None:
         if path not in self._failing:
             self._failing.add(path)
-            log.warning("file=%s postponed=%s reason=%s", path, action, files.describe_error(exc))
+            log.warning("file=%s postponed=%s reason=%s", path, action, describe_error(exc))
 
 
 def release(db: sqlite3.Connection, name: str, generation: int) -> None:

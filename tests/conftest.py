@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-import comun  # noqa: F401 registers the old import paths, whichever test file is imported first
 from comun.i18n.language import _, use_session_language
 
 TEST_PACKAGES = ("hypothesis", "playwright", "pytest_timeout", "xdist")

@@ -11,8 +11,8 @@ from typing import NamedTuple
 import click
 from babel.messages import Catalog, extract, mofile, pofile
 
-from comun.config.settings import ROOT
 from comun.i18n.language import CLICKS, LOCALE, OURS, PAGES
+from comun.installation import ROOT
 
 KEYWORDS = {"_": None, "N_": None, "ngettext": (1, 2), "gettext": None}
 UNDATED = datetime(2026, 1, 1, tzinfo=UTC)  # a fixed date keeps the compiled files reproducible

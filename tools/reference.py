@@ -18,10 +18,10 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
 from comun.causes import Code
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
 from comun.i18n import language
 from comun.i18n.language import _
-from comun.installation import WORK_DIR
+from comun.installation import ROOT, WORK_DIR
 from experimento.__main__ import PURPOSES
 from experimento.causes.catalogue import Diagnosis
 from experimento.stats.metrics import Metric

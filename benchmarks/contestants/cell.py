@@ -4,7 +4,7 @@ import shutil
 
 from benchmarks.contestants import Running, suite
 from benchmarks.stand import BenchmarkFailed, Stand, free_port
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 
 def start(stand: Stand) -> Running:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from benchmarks.contestants import Running, suite
 from benchmarks.stand import Stand
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from comun.messages import Role
 
 PACKAGES = {

@@ -16,7 +16,6 @@ from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.inputs import quantities, text_reader
-from comun.installation import ROOT as ROOT  # noqa: PLC0414 a public name of this module
 from comun.installation import WORK_DIR
 from comun.messages import AVAILABILITY, DEADLINE
 

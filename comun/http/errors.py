@@ -8,8 +8,7 @@ import aiohttp
 
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
-from comun.reasons import UNKNOWN_HOST, reason
-from comun.reasons import is_exhausted as is_exhausted  # noqa: PLC0414 a public name of this module
+from comun.reasons import UNKNOWN_HOST, is_exhausted, reason
 from comun.text import clean
 
 _CLOSED = N_("el servicio la cerró")

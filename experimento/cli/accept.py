@@ -16,6 +16,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _, ngettext
 from comun.inputs import toml_writer
 from comun.installation import shell_join
+from comun.reasons import describe_error
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
@@ -101,7 +102,7 @@ def command(
         echo(_("No se aceptó nada: repita «diagnose»."))
         return Exit.INCONCLUSIVE
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     _print_findings(findings, numbers, adoption)
     _print_verdict(adoption, file, folder)
     return Exit.MET if adoption.tables or _is_settled(chosen, adoption.after) else Exit.INCONCLUSIVE

@@ -14,9 +14,9 @@ from celery_accounting.secret_patterns import MASK
 from comun.brokers.connection import connect
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.files import describe_error
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
+from comun.reasons import describe_error
 from comun.text import clean
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.effects import CombinedWitness

@@ -45,7 +45,6 @@ Letter = dict[str, Any]
     """)
 )
 @localized.option(
-    "--replay",
     "--resend",
     "replaying",
     is_flag=True,

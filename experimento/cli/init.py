@@ -29,6 +29,7 @@ from comun.i18n.language import N_, _
 from comun.inputs import text_reader
 from comun.inputs.variables import VARIABLE
 from comun.installation import accounting_install_command, shell_join
+from comun.reasons import describe_error
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
 from experimento.cli import localized
@@ -54,7 +55,8 @@ from experimento.supervision import windows
 from experimento.system.file import env_file
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.reading import read_system
-from experimento.system.suite import OWN, is_own_suite, split_url_option
+from experimento.system.suite import OWN, split_url_option
+from experimento.system.suite_address import is_own_suite
 
 _TIMEOUT = 5.0  # seconds to wait for the application or its broker
 _YEAR = 31_536_000  # seconds
@@ -292,7 +294,7 @@ def _read_curl_argument(argument: str) -> str:
         if argument.startswith("@") or os.path.isfile(argument):  # noqa: PTH113 - Path raises for a long name
             return text_reader.read_text(Path(argument.removeprefix("@")).expanduser())
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     return os.fsencode(argument).decode(errors="surrogateescape")  # UTF-8 also in an ASCII locale
 
 

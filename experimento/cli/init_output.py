@@ -10,6 +10,7 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _, ngettext
 from comun.inputs import text_reader, toml_reader
+from comun.reasons import describe_error
 from experimento.discovery.from_curl import DiscoveryRequest
 from experimento.discovery.from_file import vary_file
 from experimento.discovery.reporter import Reporter
@@ -71,7 +72,7 @@ def write_file(path: Path, text: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         files.replace(path, text, errors="surrogateescape")
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
 
 
 def _print_message(text: str) -> None:

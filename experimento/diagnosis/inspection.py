@@ -10,9 +10,9 @@ from urllib.parse import urlsplit
 
 from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
-from comun.files import describe_error
 from comun.i18n.language import _
 from comun.installation import read_version, shell_join
+from comun.reasons import describe_error
 from experimento.account.brokers import snapshot
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.evidence import BrokerDetails, QueueWait

@@ -22,6 +22,7 @@ from comun.formats import check_version
 from comun.i18n.language import _
 from comun.inputs import toml_reader
 from comun.inputs.text_reader import refuse_if_out_of_memory
+from comun.reasons import describe_error
 from experimento.causes.model import Deployment
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport
@@ -104,7 +105,7 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
             check_memory_for_models(path.stat().st_size)
             proof = adapter.validate_python(document)
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     except (ValueError, LookupError, TypeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: la evidencia está dañada. Repita la prueba.", path=path)) from exc
     if proof.time != report.time:

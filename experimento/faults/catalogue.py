@@ -8,7 +8,7 @@ from typing import Any
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, current
-from experimento.judgement.masking import NOTHING as NOTHING  # noqa: PLC0414 - re-exported
+from experimento.judgement.masking import NOTHING
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
 DEFAULT_DURATION = 5.0  # default duration of a fault, in seconds

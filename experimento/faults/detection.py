@@ -16,6 +16,7 @@ from urllib.parse import quote
 from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.reasons import describe_error
 from comun.store import heartbeat
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad, RepeatPlan
@@ -306,7 +307,7 @@ def open_log(log: str, command: str, folder: Path, patterns: StatePatterns) -> S
     try:
         return LogCommand(command, folder, patterns)
     except OSError as exc:
-        raise SuiteError(files.describe_error(exc)) from exc
+        raise SuiteError(describe_error(exc)) from exc
 
 
 def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool | None, str]:

@@ -20,6 +20,7 @@ from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR, python_command
+from comun.reasons import describe_error
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
 from experimento.faults.busy_worker import wait_for_running_task
@@ -169,7 +170,7 @@ def _delete_file(target: FaultTarget, name: str) -> None:
     try:
         path.unlink()
     except OSError as exc:
-        raise SuiteError(files.describe_error(exc)) from exc
+        raise SuiteError(describe_error(exc)) from exc
 
 
 def _fill_disk(target: FaultTarget) -> None:
@@ -184,7 +185,7 @@ def _fill_disk(target: FaultTarget) -> None:
                 file.write(bytes(4_096))
     except OSError as exc:
         if exc.errno != errno.ENOSPC:
-            raise SuiteError(files.describe_error(exc)) from exc
+            raise SuiteError(describe_error(exc)) from exc
 
 
 def _slow_disk(target: FaultTarget) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 
 from experimento.exits import Exit
-from experimento.faults.catalogue import NOTHING, Fault
-from experimento.judgement.masking import DEFAULT_HOLD, list_fault_spans
+from experimento.faults.catalogue import Fault
+from experimento.judgement.masking import DEFAULT_HOLD, NOTHING, list_fault_spans
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,

@@ -20,7 +20,7 @@ from comun.i18n.language import _
 from comun.installation import python_command
 from comun.shell import end_command
 from experimento.exits import Exit
-from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.catalogue import Fault
 from experimento.faults.detection import estimate_end
 from experimento.faults.experiment import (
     FaultLoad,
@@ -38,6 +38,7 @@ from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
 from experimento.judgement.detection import count_sightings
+from experimento.judgement.masking import NOTHING
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import lacks_work_times
 from experimento.output.progress import ProgressBar, make_console

@@ -15,12 +15,13 @@ from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.trials import Trial
-from experimento.faults.catalogue import NOTHING, Fault
+from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.runner import FaultRun, run_fault
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
+from experimento.judgement.masking import NOTHING
 from experimento.processes.find import check_single_broker, is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.inject.crasher import LoadSetup, WorkerTable

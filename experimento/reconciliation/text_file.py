@@ -16,6 +16,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.inputs.text_reader import LINE_LIMIT, MIB, UnreadableText
 from comun.ledger_format import Committed, ends_a_line, has_rotated, is_pending_block, name_rotated_file
+from comun.reasons import describe_error
 from comun.resaved import convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 from experimento.reconciliation.log_lines import Bytes
 from experimento.runs.trails import LedgerUnreadable
@@ -55,7 +56,7 @@ class TextFile:
         except FileNotFoundError:
             self._file = None
         except OSError as exc:
-            raise LedgerUnreadable(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
+            raise LedgerUnreadable(_("No se puede leer {what}.", what=describe_error(exc))) from exc
         self._original = self._file  # `_file` becomes a converted copy if an editor saved it in another format
         self.mark = Committed()
         self._size = 0
@@ -168,7 +169,7 @@ class TextFile:
         except UnreadableText as exc:
             raise LedgerUnreadable(_("No se puede leer {what}.", what=exc)) from exc
         except OSError as exc:
-            reason = f"{self._path}: {files.describe_error(exc)}"
+            reason = f"{self._path}: {describe_error(exc)}"
             raise LedgerUnreadable(_("No se puede leer {what}.", what=reason)) from exc
         return copy
 

@@ -10,9 +10,9 @@ from urllib.parse import quote
 
 from markupsafe import Markup
 
-from comun.config.settings import ROOT
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import _, current, ngettext
+from comun.installation import ROOT
 from experimento.judgement import wording
 from experimento.output import html
 from experimento.output.document import Answer, Document, Drawing, OnPage, to_plain

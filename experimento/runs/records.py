@@ -16,7 +16,7 @@ from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.inputs.text_reader import TooLarge, refuse_if_out_of_memory
-from comun.reasons import reason
+from comun.reasons import describe_error, reason
 from comun.text import clean
 from experimento.runs import stored_messages
 from experimento.runs.models import RecordLine, RunPlan
@@ -249,7 +249,7 @@ def find_folder(path: Path) -> Path:
             raise UnreadableRun(_("{path}: no existe esa carpeta de ejecución", path=path))
         return path.resolve()
     except OSError as exc:  # such as a name that is too long
-        raise UnreadableRun(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
+        raise UnreadableRun(_("No se puede leer {what}.", what=describe_error(exc))) from exc
 
 
 def write_document(path: Path, document: Mapping[str, Any]) -> None:
@@ -299,7 +299,7 @@ def read_text(path: Path) -> str:
     except FileNotFoundError:
         raise
     except OSError as exc:
-        raise UnreadableRun(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
+        raise UnreadableRun(_("No se puede leer {what}.", what=describe_error(exc))) from exc
     except UnicodeDecodeError as exc:
         raise UnreadableRun(_("{path}: no es texto en UTF-8", path=path)) from exc
 

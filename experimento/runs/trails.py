@@ -15,6 +15,7 @@ from comun.i18n.language import N_, _
 from comun.ids import from_bytes, get_key, new_id, requested_at, to_bytes
 from comun.ledger_format import LEDGER, VERSION
 from comun.messages import Status
+from comun.reasons import describe_error
 from experimento.runs import records
 from experimento.runs.models import TrailLine
 from experimento.runs.validation import WrongShape, validate
@@ -67,7 +68,7 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
             )
         ) from None
     except OSError as exc:
-        raise LedgerUnreadable(_("No se puede leer {what}.", what=files.describe_error(exc))) from exc
+        raise LedgerUnreadable(_("No se puede leer {what}.", what=describe_error(exc))) from exc
     except (sqlite3.Error, TypeError, ValueError) as exc:  # the last two: unexpected column types
         raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=exc)) from exc
 

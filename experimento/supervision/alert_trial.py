@@ -15,6 +15,7 @@ from comun import files
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.reasons import describe_error
 from comun.store.retry import Loop
 from experimento.supervision.running import is_alive
 from observatorio.watch.alerts.channels import Deliver, channels
@@ -59,7 +60,7 @@ def ask_suite(var_dir: Path, supervisor: int, *, pickup_timeout: float = PICKUP_
             time.sleep(0.05)
         return [(name, failure) for name, failure in files.read_json(reply)]
     except OSError as exc:
-        raise SuiteError(files.describe_error(exc)) from exc
+        raise SuiteError(describe_error(exc)) from exc
     finally:
         with suppress(OSError):
             request.unlink(missing_ok=True)

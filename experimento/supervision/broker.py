@@ -21,6 +21,7 @@ from urllib.parse import quote
 from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
+from comun.reasons import describe_error
 
 MIN_VERSION = (6, 2)  # appendonly files with timestamps and the commands that the store uses
 NO_SERVER_ADVICE = N_(
@@ -106,7 +107,7 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
         )
         files.replace(broker.configuration, text, errors="surrogateescape")
     except OSError as exc:
-        raise SuiteError(_("No se puede preparar el broker: {what}.", what=files.describe_error(exc))) from exc
+        raise SuiteError(_("No se puede preparar el broker: {what}.", what=describe_error(exc))) from exc
     return broker
 
 

@@ -20,8 +20,9 @@ from celery_accounting.credentials import find_secret_words
 from celery_accounting.masking import list_secrets
 from comun import store
 from comun.config.addresses import is_rabbitmq
-from comun.config.settings import ROOT, Settings, get_bare_environment
+from comun.config.settings import Settings, get_bare_environment
 from comun.errors import StoreUnavailable
+from comun.installation import ROOT
 from comun.secrets import MASK, mask
 from comun.text import clean
 from experimento.supervision.plan import ChildSpec

@@ -25,7 +25,7 @@ from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.inputs.text_reader import TooLarge
 from comun.process_start import read_birth_token
-from comun.reasons import reason
+from comun.reasons import describe_error, reason
 from comun.shell import running_command, start_command
 from experimento.supervision import redis_settings
 from experimento.supervision.protection import is_protected, signal_process
@@ -163,7 +163,7 @@ def replay(var_dir: Path, own: str = "", *, last: bool = False, experiments: boo
     except FileNotFoundError:
         return []
     except OSError as exc:
-        return [f"{files.describe_error(exc)}."]
+        return [f"{describe_error(exc)}."]
     paths = sorted(folder.rglob(_PATTERN))
     if not experiments:
         paths = [path for path in paths if not path.is_relative_to(folder / EXPERIMENTS)]

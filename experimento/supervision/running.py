@@ -17,6 +17,7 @@ from comun.config.discovery import STATE_FILE, SUPERVISOR_LOCK, supervisor_is_ru
 from comun.config.settings import Settings, is_configured
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.reasons import describe_error
 from comun.secrets import mask_url
 from experimento.supervision.last_run import advise_start
 
@@ -97,7 +98,7 @@ def read_supervised(var_dir: Path) -> Running | None:
     except FileNotFoundError:
         return None
     except OSError as exc:
-        raise SuiteError(_("No se puede leer {what}", what=files.describe_error(exc))) from exc
+        raise SuiteError(_("No se puede leer {what}", what=describe_error(exc))) from exc
     if lock is not None:  # the lock was free, so the state file is stale
         os.close(lock)
         return None

@@ -17,6 +17,7 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, list_names
 from comun.i18n.language import _, ngettext
 from comun.inputs import toml_reader, variables
+from comun.reasons import describe_error
 from comun.store import monitoring
 from comun.store.retry import Loop
 from experimento.supervision import target_checks, target_status
@@ -97,7 +98,7 @@ class TargetsKeeper:
             self._remove_copies()
             files.replace(self._accepted, self._text)
         except OSError as exc:  # the processes then read the file itself, once
-            say(_("Los cambios del archivo de destinos no se aplicarán: {why}", why=files.describe_error(exc)))
+            say(_("Los cambios del archivo de destinos no se aplicarán: {why}", why=describe_error(exc)))
             return
         if self._errors:
             say(monitoring.describe_refusal(self._errors))
@@ -151,7 +152,7 @@ class TargetsKeeper:
             if targets.version != self.targets.version:
                 files.replace(self._accepted, text)
         except (ConfigurationError, OSError) as exc:
-            errors = files.describe_error(exc) if isinstance(exc, OSError) else str(exc)
+            errors = describe_error(exc) if isinstance(exc, OSError) else str(exc)
             if errors != self._errors:
                 self._say(monitoring.describe_refusal(errors))
             self._errors = errors
@@ -173,7 +174,7 @@ class TargetsKeeper:
             files.check_directory(self._fallback.parent)
             files.replace(self._fallback, self._text)
         except (OSError, ConfigurationError) as exc:
-            why = files.describe_error(exc) if isinstance(exc, OSError) else str(exc)
+            why = describe_error(exc) if isinstance(exc, OSError) else str(exc)
             self._say(_("No se puede guardar la última versión válida de los destinos: {why}", why=why))
 
     def _validate(self, path: Path) -> tuple[str, Targets]:

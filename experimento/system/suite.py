@@ -10,7 +10,7 @@ from comun.i18n.language import _
 from experimento.supervision import external_workers as found
 from experimento.supervision import running
 from experimento.system.reading import SUITE_FILE, System, read_system
-from experimento.system.suite_address import is_own_suite as is_own_suite  # noqa: PLC0414 a public name of this module
+from experimento.system.suite_address import is_own_suite
 
 OWN = SUITE_FILE
 

@@ -12,8 +12,9 @@ from typing import NamedTuple, Protocol, Self, cast
 from celery_accounting.event import Kind
 from comun.clock import Clock
 from comun.errors import ConfigurationError
-from comun.http.errors import ClientLimit, HttpError, describe, is_exhausted
+from comun.http.errors import ClientLimit, HttpError, describe
 from comun.i18n.language import _
+from comun.reasons import is_exhausted
 from comun.secrets import mask
 from comun.text import clean
 from experimento.journal.tail import JournalTail

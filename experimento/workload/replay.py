@@ -5,12 +5,12 @@ from collections.abc import Iterator, Sequence
 from functools import cache
 from pathlib import Path
 
-from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
 from comun.inputs.tables import find_table, unquote_cell
 from comun.inputs.text_reader import UnreadableText, list_lines
+from comun.reasons import describe_error
 from comun.text import clean
 from experimento.runs import records
 
@@ -48,7 +48,7 @@ def read_times(path: Path) -> list[int]:
         with path.open("rb") as stream:
             lines = list_lines(stream, path)
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     has_decimal_comma = any("," in line and not _THOUSANDS(unquote_cell(line)) for line in lines)
     times = []
     first_unit = ""

@@ -22,6 +22,7 @@ from comun.errors import SuiteError
 from comun.i18n.language import COMMAND_VARIABLE, N_, _, command, current
 from comun.inputs.text_reader import MIB, TooLarge
 from comun.installation import WORK_DIR, python_command
+from comun.reasons import describe_error
 from comun.run_names import is_folder_name
 from comun.text import clean
 from observatorio.panel import responses
@@ -68,7 +69,7 @@ class RunProcess:
             finally:
                 os.close(lock)  # the subprocess has inherited the lock
         except OSError as exc:
-            raise RunRefused(_("No se puede iniciar: {why}.", why=files.describe_error(exc))) from exc
+            raise RunRefused(_("No se puede iniciar: {why}.", why=describe_error(exc))) from exc
 
     def current(self) -> responses.CurrentRun | None:
         """Return the progress of the most recent run, or None if the panel has never started one."""

@@ -14,7 +14,7 @@ from benchmarks import instructions
 from benchmarks.contestants import CONTESTANTS
 from benchmarks.figures import COLUMNS, RATIOS, Figures
 from benchmarks.generators import SERVERS
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from comun.messages import Route
 from experimento.exits import Exit
 from tests.support.waiting import missing

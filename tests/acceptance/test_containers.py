@@ -18,7 +18,7 @@ import pytest
 import requests
 import yaml
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from comun.messages import Role
 from experimento.__main__ import Commands
 from tests.support.waiting import free_port, missing, wait_until

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
 FIRST_SHARED_MODULES = ("installation.py", "quoting.py", "dependencies.py", "secrets.py")

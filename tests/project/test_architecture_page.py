@@ -8,7 +8,7 @@ import re
 import pytest
 
 from comun import store
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 PAGE = (ROOT / "docs" / "delivery.md").read_text()
 KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()

@@ -9,9 +9,8 @@ from typing import cast
 import pytest
 from babel.messages import Catalog, mofile
 
-from comun.config.settings import ROOT
 from comun.i18n.language import read_catalogue
-from comun.installation import MODULE_COMMAND
+from comun.installation import MODULE_COMMAND, ROOT
 from experimento.__main__ import COMMANDS
 from tools.catalogues import KINDS, OURS, Kind, found, is_translated, kept
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 PAGES = [
     *sorted((ROOT / "docs").glob("*.md")),

@@ -6,7 +6,7 @@ from itertools import zip_longest
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 
 PAIRS = {"README": (ROOT / "README.md", ROOT / "README.en.md")}  # the Spanish page and the English one
 PAIRS["examples"] = (ROOT / "examples" / "README.md", ROOT / "examples" / "README.en.md")

@@ -73,9 +73,3 @@ def assert_shows(output, language, command):
     for line in read_documented()["output"][language][command]:
         parts = re.split(r"\S*runs/\S+|\d(?:[\d.,\s]*\d)?", line)
         assert re.search("^" + r"(?:[\d.,\s]+|\S+)".join(map(re.escape, parts)) + "$", output, re.MULTILINE), line
-
-
-def list_schemas(name):
-    """Return the distinct versions of a published schema: each release's, and today's."""
-    folders = [*(FIXTURES / release for release in RELEASES), FIXTURES.parents[1] / "docs"]
-    return drop_identical(folder / "schemas" / name for folder in folders)

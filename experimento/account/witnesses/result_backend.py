@@ -12,6 +12,7 @@ from comun.errors import ConfigurationError
 from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import other_spellings
+from comun.reasons import describe_error
 from comun.text import clean
 from experimento.account.evidence import TaskState
 from experimento.account.witnesses.databases import connect_redis, connect_sql, split_into_batches
@@ -120,7 +121,7 @@ def make_folder_reader(folder: Path) -> BackendReader:
             paths = {task_id: stored.get(KEY.replace("{id}", task_id)) for task_id in ids}
             return {task_id: _parse_result(files.read_bytes(path)) for task_id, path in paths.items() if path}
         except OSError as exc:
-            raise ConfigurationError(files.describe_error(exc)) from exc
+            raise ConfigurationError(describe_error(exc)) from exc
 
     return read
 

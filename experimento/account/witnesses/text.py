@@ -20,6 +20,7 @@ from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.tables import INVISIBLE
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, decode_line, list_lines, stream_lines
+from comun.reasons import describe_error
 from comun.shell import mask_output, running_command
 from comun.text import clean
 from experimento.account.effects import Effects, WitnessReader
@@ -92,7 +93,7 @@ def make_file_witness(path: Path, line: str = ANY_LIST) -> WitnessReader:
         except FileNotFoundError:
             return Effects(doubt=_("el archivo {path} no existe", path=path))
         except OSError as exc:
-            raise ConfigurationError(files.describe_error(exc)) from exc
+            raise ConfigurationError(describe_error(exc)) from exc
         effects.complete_since = _find_last_rotation(path), _("el archivo {path} se rotó", path=path)
         return effects
 

@@ -17,10 +17,11 @@ from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_requirements
-from experimento.faults.catalogue import DEFAULT_DURATION, NOTHING, Fault
+from experimento.faults.catalogue import DEFAULT_DURATION, Fault
 from experimento.faults.detection import choose_timing
 from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
+from experimento.judgement.masking import NOTHING
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS

@@ -5,11 +5,11 @@ from typing import Any
 
 import click
 
-from comun.files import describe_error
 from comun.i18n.language import N_, _
 from comun.inputs.id_reader import read_ids
 from comun.inputs.id_spelling import canonical
 from comun.inputs.text_reader import UnreadableText, list_lines
+from comun.reasons import describe_error
 from comun.text import clean
 from experimento.cli import localized
 

@@ -7,9 +7,9 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from comun import files
 from comun.i18n.language import _
 from comun.inputs.text_reader import MIB, finish_lines, make_decoder
+from comun.reasons import describe_error
 from comun.secrets import mask
 from comun.shell import end_command, start_command
 from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
@@ -130,12 +130,12 @@ class MonitorLogFile:
             if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
                 self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
         except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, files.describe_error(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, describe_error(exc))]
         try:
             for log in self._logs:
                 lines += log.new_lines()
         except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, files.describe_error(exc))]
+            errors = [Reading(ReportedState.UNREADABLE, describe_error(exc))]
         if len(self._logs) > 2:
             self._logs.pop(0).file.close()
         return [*map(self._patterns.match, lines), *errors]

@@ -6,13 +6,14 @@ from collections.abc import Iterator, Mapping
 from http import HTTPStatus
 
 from comun.errors import SuiteError
+from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.proof.observe.in_worker import publish_in_worker
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.preparation import prepare_request
 from experimento.system.reading import System
-from experimento.system.request.answers import Answer, extract_value, is_accepting, parse_json
+from experimento.system.request.answers import Answer, extract_value, is_accepting
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.system.request.session import SetupFailed
 from experimento.workload.client import fetch_one_answer

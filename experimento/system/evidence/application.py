@@ -13,11 +13,11 @@ from rich.console import Console
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.files import describe_error
 from comun.i18n.figures import count
 from comun.i18n.language import _, get_text, joined
 from comun.inputs.id_spelling import canonical
 from comun.messages import Status
+from comun.reasons import describe_error
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.directory import resolve_requests
 from experimento.account.effects import CombinedWitness, Effects, WitnessReader, accept_aliases

@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from comun import files
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import text_reader
+from comun.reasons import describe_error
 
 _ENTRY = re.compile(
     r"""[ \t]*+(?:\#[^\n]*+|(?:export[ \t]++)?(?P<name>\w++)[ \t]*+=
@@ -26,7 +26,7 @@ def read(path: Path) -> dict[str, str]:
     except FileNotFoundError:
         return {}
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     return parse(text, path)
 
 

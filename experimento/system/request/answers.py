@@ -5,8 +5,7 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
-from comun.http.conditions import MISSING, decode_text, find_mismatch, value_at
-from comun.http.conditions import parse_json as parse_json  # noqa: PLC0414 a public name of this module
+from comun.http.conditions import MISSING, decode_text, find_mismatch, parse_json, value_at
 from comun.i18n.language import _
 from comun.messages import Hop
 from comun.text import clean

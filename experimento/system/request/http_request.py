@@ -14,6 +14,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar
 from comun.inputs.variables import LITERAL, is_json_text
+from comun.reasons import describe_error
 from experimento.system.file.http_tables import PLACEHOLDER, FormPart, HttpRequest, Upload
 from experimento.system.file.schema import Put
 from experimento.system.request.variation import Variation, plan_variation
@@ -137,7 +138,7 @@ def read_upload(path: Path) -> bytes:
         with files.open_bytes(path.resolve(), "rb") as file:
             content = file.read(UPLOAD_LIMIT + 1)
     except OSError as exc:
-        raise ConfigurationError(files.describe_error(exc)) from exc
+        raise ConfigurationError(describe_error(exc)) from exc
     if len(content) > UPLOAD_LIMIT:
         raise ConfigurationError(
             _("{path}: se envían archivos de {n} MiB como máximo", path=path, n=UPLOAD_LIMIT >> 20)

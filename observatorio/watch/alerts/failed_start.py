@@ -13,6 +13,7 @@ from comun.config import discovery
 from comun.config.settings import Settings, get_user_environment
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.reasons import describe_error
 from comun.store import entries
 from comun.text import clean
 from observatorio.watch.alerts import channels
@@ -66,7 +67,7 @@ def alert_failed_start(
         say(
             _(
                 "No se puede anotar la alerta ({why}). Para no repetirla, se espera {seconds:.0f} s antes de terminar.",
-                why=files.describe_error(exc),
+                why=describe_error(exc),
                 seconds=UNRECORDED_PAUSE,
             )
         )

@@ -13,7 +13,8 @@ import pytest
 import redis
 
 from comun import store
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
+from comun.installation import ROOT
 from comun.messaging.celery_app import SuiteCelery
 from comun.messaging.dead_letters import ENTRY_KEPT, DeadLetters
 from experimento.exits import Exit
@@ -89,7 +90,7 @@ def test_the_reason_that_a_worker_wrote_is_told_in_english(environment: dict[str
 def test_a_letter_commands_no_terminal_and_forges_no_line(environment: dict[str, str], box: DeadLetters) -> None:
     foreign = "\x1b]0;sin permiso\x07\nEliminados: 9.\r\u202e[bold]x[/] \ud800"
     box.bury(**LETTER | dict.fromkeys(("reason", "queue", "task", "message_id"), foreign))
-    for arguments in ([], ["--format", "json"], ["--replay"]):
+    for arguments in ([], ["--format", "json"], ["--resend"]):
         shown = dead_letters(environment, *arguments)
         assert shown.returncode == Exit.MET
         lines = shown.stdout.splitlines()
@@ -105,7 +106,7 @@ def test_a_replayed_letter_stands_in_its_queue_byte_for_byte(
     spoilt = pickle.dumps({"no": "json"})
     box.bury(**LETTER)
     box.bury(**LETTER | {"queue": "platform", "task": "", "message_id": "", "entry": spoilt})
-    shown = dead_letters(environment, "--replay")
+    shown = dead_letters(environment, "--resend")
     assert shown.returncode == Exit.MET, shown.stderr
     assert "Reenviados: 2 de 2." in shown.stdout
     assert box.count() == 0
@@ -118,7 +119,7 @@ def test_what_cannot_be_replayed_is_kept_and_said(environment: dict[str, str], b
     box.bury(**LETTER | {"entry": b"x" * (ENTRY_KEPT + 1)})
     box.bury(**LETTER)
     box.bury(**LETTER | {"queue": "de-otros"})
-    shown = dead_letters(environment, "--replay", "--yes").stdout
+    shown = dead_letters(environment, "--resend", "--yes").stdout
     assert "recortado" in shown
     assert "su cola no es de la suite" in shown
     assert "Reenviados: 1 de 3." in shown
@@ -148,13 +149,13 @@ def test_on_a_terminal_it_asks_first(environment: dict[str, str], box: DeadLette
 
 
 def test_one_order_at_a_time(environment: dict[str, str]) -> None:
-    refused = dead_letters(environment, "--drop", "--replay")
+    refused = dead_letters(environment, "--drop", "--resend")
     assert refused.returncode == Exit.USAGE
     assert "una sola" in refused.stderr
 
 
 def test_without_a_broker_it_says_so(environment: dict[str, str]) -> None:
-    refused = dead_letters(environment | {"BROKER_URL": "redis://127.0.0.1:1/0"}, "--replay")
+    refused = dead_letters(environment | {"BROKER_URL": "redis://127.0.0.1:1/0"}, "--resend")
     assert refused.returncode == Exit.UNAVAILABLE
     assert "el broker no responde" in refused.stderr
 
@@ -167,7 +168,7 @@ def test_a_replayed_letter_is_handled_if_it_can_be_and_comes_back_if_not(
     (broken,) = wait_until(box.peek, timeout=60)
     assert (broken["queue"], broken["task"]) == ("logs", "write_log")
     box.bury(**LETTER)
-    assert "Reenviados: 2 de 2." in dead_letters(environment, "--replay").stdout
+    assert "Reenviados: 2 de 2." in dead_letters(environment, "--resend").stdout
     logs = tmp_path / "logs.txt"
     wait_until(lambda: logs.exists() and logs.read_text() == "[ayer] - Otro - algo\n", timeout=30)
     (again,) = wait_until(box.peek, timeout=30)

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from tests.support.waiting import is_gone, wait_until
 
 # As granian does it: the parent catches SIGTERM, and a process of its own imports the application before it has a

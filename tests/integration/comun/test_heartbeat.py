@@ -8,8 +8,8 @@ import pytest
 import redis
 
 from comun import store
-from comun.config.settings import ROOT
 from comun.ids import new_id
+from comun.installation import ROOT
 from comun.store import heartbeat
 from comun.store.retry import list_failing_loops
 from experimento.supervision.probes import Probes, ProcessExit

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento import pythons
 from tests.support.waiting import missing
 

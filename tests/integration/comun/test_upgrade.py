@@ -12,10 +12,11 @@ from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
 from comun import store
 from comun.checks import Check
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
 from comun.formats import NewerFormat
 from comun.ids import new_id
+from comun.installation import ROOT
 from comun.messages import Status
 from comun.messaging import legacy_unacked
 from comun.messaging.dead_letters import DeadLetters
@@ -84,7 +85,7 @@ def test_the_workers_finish_pending_checks_and_messages_once(release, data, run,
         wait_until(is_finished, timeout=90)
     assert logs.read_bytes().startswith(before)
     assert [logs.read_text().count(f"Facturas - línea {number}\n") for number in range(3)] == [1, 1, 1]
-    report = json.loads(run("verify", "--json"))
+    report = json.loads(run("verify", "--format", "json"))
     assert report["clean"]
     assert report["checks"] == report["available"] + report["unavailable"] == answers + len(expected["pending"])
     assert DeadLetters(client).count() == 3
@@ -104,7 +105,7 @@ def test_unacknowledged_messages_of_another_application_stay(data, broker_url):
 
 @each_release
 def test_dead_letters_are_listed_with_the_fields_of_both_releases(release, run, broker_url):
-    listed = json.loads(run("dead-letters", "--json"))
+    listed = json.loads(run("dead-letters", "--format", "json"))
     for letter, released in zip(listed, releases.document(release, "expected.json")["dead_letters"], strict=True):
         assert letter.items() >= released.items()
         assert letter.keys() == {"at", "reason", "queue", "task", "id", "bytes", "entry", "body", "content_type"}
@@ -118,7 +119,7 @@ def test_dead_letters_are_listed_with_the_fields_of_both_releases(release, run, 
 
 @each_release
 def test_dead_letters_are_replayed_as_the_messages_they_were(run, broker_url):
-    assert "Reenviados: 3 de 3" in run("dead-letters", "--replay")
+    assert "Reenviados: 3 de 3" in run("dead-letters", "--resend")
     client = store.connect(broker_url)
     messages = [unwrap(entry.encode(), "platform", "tag") for entry in client.lrange("platform", 0, 1)]
     assert {(each["headers"]["task"], each["headers"]["id"], *each["body"][0]) for each in messages} == {

@@ -11,6 +11,7 @@ import pytest
 
 from comun import files
 from comun.files import NotOwned, check_directory, open_bytes, read_bytes, replace
+from comun.reasons import describe_error
 
 MODES = ["rb", "rb+", "ab", "xb"]
 
@@ -127,7 +128,7 @@ def _will_do(path: Path, *, shared: bool) -> bool:
     ],
 )
 def test_what_the_system_refuses_is_said_in_the_readers_words(error: OSError, said: str) -> None:
-    assert files.describe_error(error) == said
+    assert describe_error(error) == said
 
 
 def test_what_a_killed_replacement_left_is_in_nobodys_way(tmp_path: Path) -> None:

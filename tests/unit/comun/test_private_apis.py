@@ -21,7 +21,7 @@ from kombu.utils.url import parse_ssl_cert_reqs
 from redis.client import NEVER_DECODE
 from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from comun.messaging.envelope import AS_IT_IS
 
 RECORD = ROOT / "docs" / "decisions" / "0001-libraries.md"

@@ -46,7 +46,14 @@ def test_a_help_text_cites_only_flags_of_its_command_and_no_internal_limit():
 
 @pytest.mark.parametrize(
     "line",
-    ["report --json", "load --out here", "faults run x --seconds 40", "diagnose --seconds 40", "plan --requests 9"],
+    [
+        "report --json",
+        "load --out here",
+        "faults run x --seconds 40",
+        "diagnose --seconds 40",
+        "plan --requests 9",
+        "dead-letters --replay",
+    ],
 )
 def test_an_option_of_another_command_is_refused(line):
     with pytest.raises(click.NoSuchOption):
@@ -58,7 +65,6 @@ def test_an_option_of_another_command_is_refused(line):
     [
         ("report --format junit --out a.xml", "report --out a.xml"),
         ("compare a b --format markdown --out a.md", "compare a b --out a.md"),
-        ("dead-letters --replay", "dead-letters --resend"),
     ],
 )
 def test_another_spelling_means_the_same(long, short):

@@ -17,10 +17,11 @@ import pytest
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
-from experimento.faults.catalogue import FAULTS, NOTHING
+from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.runner import run_fault
 from experimento.faults.sandbox import Sandbox
+from experimento.judgement.masking import NOTHING
 from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
 from experimento.system.file.schema import Process

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from comun import store
-from comun.config.settings import ROOT
 from comun.ids import new_id, to_bytes
+from comun.installation import ROOT
 from comun.ledger_format import ANSWERS, LEDGER, LOGS
 from comun.messages import Hop
 from comun.store.outbox import Outbox

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento.cli import load
 from experimento.exits import Exit
 from experimento.reports import advice, formats

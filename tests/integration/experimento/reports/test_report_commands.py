@@ -12,8 +12,8 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from comun.config.settings import ROOT
 from comun.errors import AccessDenied, ConfigurationError
+from comun.installation import ROOT
 from experimento.cli import compare as cli_compare
 from experimento.cli import report as cli_report
 from experimento.comparison import report as comparison_report

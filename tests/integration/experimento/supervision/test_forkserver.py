@@ -14,7 +14,8 @@ from typing import Any
 import psutil
 import pytest
 
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
+from comun.installation import ROOT
 from experimento.supervision import forkserver as module
 from experimento.supervision.forkserver import ForkedProcess, ForkServer
 from experimento.supervision.plan import plan_processes

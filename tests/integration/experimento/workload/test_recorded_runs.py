@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from comun.config.settings import ROOT
+from comun.installation import ROOT
 from experimento.exits import Exit
 from tests.support.raw_server import answering, response
 

@@ -9,9 +9,9 @@ from html import unescape
 
 import pytest
 
-from comun.config.settings import ROOT
 from comun.i18n import language
 from comun.i18n.language import LOCALE
+from comun.installation import ROOT
 from experimento.judgement.summary import summarize
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES
 from experimento.reports.run_events import summarize_events

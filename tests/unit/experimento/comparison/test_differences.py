@@ -8,7 +8,8 @@ from typing import get_args
 import pytest
 from pydantic import BaseModel
 
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
+from comun.installation import ROOT
 from experimento.comparison.comparability import Aspect, find_differences
 from experimento.comparison.differences import Difference, Differences, compare_experiments
 from experimento.comparison.key_classes import find_class

@@ -19,7 +19,7 @@ from comun.messages import Status
 from experimento.cli import faults
 from experimento.exits import Exit
 from experimento.faults import report as table
-from experimento.faults.catalogue import FAULTS, NOTHING, Fault
+from experimento.faults.catalogue import FAULTS, Fault
 from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
 from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
 from experimento.faults.runner import FaultRun
@@ -27,6 +27,7 @@ from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, FaultScope
 from experimento.faults.verdict_text import describe_verdict, explain_requirement, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
+from experimento.judgement.masking import NOTHING
 from experimento.judgement.wording import explain_assumption
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from pydantic import TypeAdapter
 
-from comun.config.settings import ROOT
 from comun.i18n.language import _
+from comun.installation import ROOT
 from experimento.judgement.models import Summary
 from experimento.judgement.summary import summarize
 from experimento.runs import run_folder

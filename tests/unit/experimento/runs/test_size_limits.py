@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from comun import files
-from comun.config.settings import ROOT
 from comun.inputs.text_reader import GIB, MIB, TooLarge
+from comun.installation import ROOT
 from experimento.diagnosis import history
 from experimento.diagnosis.stored_proof import read_proof
 from experimento.journal import worker_records

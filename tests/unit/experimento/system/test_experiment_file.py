@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from comun.config.settings import ROOT
 from comun.errors import ConfigurationError
 from comun.http.conditions import value_at
+from comun.installation import ROOT
 from experimento.runs.records import RequestOutcome
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.file.schema import Experiment, Request, derive_hop_name, derive_hop_names

@@ -10,8 +10,9 @@ from pathlib import Path
 import pytest
 
 from comun import secrets
-from comun.config.settings import ROOT, Settings
+from comun.config.settings import Settings
 from comun.i18n.language import use_language
+from comun.installation import ROOT
 from experimento.comparison.differences import compare_experiments
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render, write_report
