@@ -99,7 +99,7 @@ def test_every_source_file_and_test_file_has_an_area(project, sources):
 
 
 def test_a_module_shares_an_area_with_each_module_and_extended_file_that_imports_it(project, sources):
-    """Otherwise its change would select no test of the importer. Old names and tools may import anything."""
+    """Otherwise its change would select no test of the importer. Tools may import anything."""
     importers = [path for path in sources if not re.search(r"^benchmarks/|^tools/", path)]
     gaps = []
     for importer in (*importers, *project.list_extended_files()):

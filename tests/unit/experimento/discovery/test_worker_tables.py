@@ -188,7 +188,7 @@ def test_the_table_finds_and_starts_the_worker_in_another_checkout(tmp_path, mon
 
 @pytest.mark.parametrize(("secret", "can_start"), [("canary", True), ("two canaries", False)])
 def test_a_secret_argument_is_taken_from_a_title_only_if_it_is_one_word(monkeypatch, secret, can_start):
-    monkeypatch.setattr(titles, "_find_interpreter", lambda _pid: "python")
+    monkeypatch.setattr(titles, "find_interpreter", lambda _pid: "python")
     title = f"[celeryd: celery@host:MainProcess] -active- (-A shop worker --password {secret})"
     launch = Launch("host", "1", ("python", "celery", "-A", "shop", "worker", "--password", "***"), {})
     recovered = titles.recover_process(LocalProcess(1, (title,)), launch, [])
