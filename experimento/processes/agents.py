@@ -34,6 +34,7 @@ from experimento.system import containers
 from experimento.system.reading import System
 
 OLDEST_AGENT = "1.9.5"
+START_TIME_ERROR = 2.0  # seconds; Linux rounds its boot time, from which a process's start is counted
 _TIMEOUT = 30.0  # seconds
 # It imports neither the agent nor the application.
 _LOCATE = """
@@ -52,6 +53,7 @@ class _Installation(NamedTuple):
     version: tuple[int, ...]  # empty if it states none
     installed_at: float  # epoch seconds
     python: str = ""  # empty in a container, which cannot read the suite's files
+    is_newer_than_process: bool = False  # known only outside a container
 
 
 def check_agents(system: System) -> None:
@@ -76,7 +78,7 @@ def _list_processes(system: System) -> Iterator[tuple[str, list[AgentRecord], Ca
             own_records = [record for record in records if instance.has(record.process)]
             records = [record for record in records if record not in own_records]
             if own_records or instance.key in service_keys:
-                yield f"«{process.name}»", own_records, partial(_locate_in_instance, instance)
+                yield _("«{name}»", name=process.name), own_records, partial(_locate_in_instance, instance)
 
     # A process that the file does not name reads the same requests from the journal's folder.
     for record in records:
@@ -91,8 +93,10 @@ def _choose_remedy(records: Sequence[AgentRecord], locate: Callable[[], _Install
         return ""
     installed = locate()
     # A newer agent would have recorded its version, so these processes still run the one that it replaced.
-    if installed and installed.version > oldest and any(record.started < installed.installed_at for record in records):
-        return _("reinícielo, para que cargue el que ya está instalado.")
+    if installed and installed.version > oldest:
+        has_older_record = any(record.started < installed.installed_at for record in records)
+        if has_older_record or installed.is_newer_than_process:
+            return _("reinícielo, para que cargue el que ya está instalado.")
     is_installed_old = installed is not None and installed.version < oldest
     if installed and is_installed_old and installed.python:
         return _("ejecute esto, y reinícielo:\n    {command}", command=_spell_upgrade(installed))
@@ -136,7 +140,9 @@ def _locate_locally(pids: Iterable[int]) -> _Installation | None:
             output = subprocess.check_output(
                 [python, "-c", _LOCATE], cwd=process.cwd(), env=environment, stderr=subprocess.DEVNULL, timeout=_TIMEOUT
             )
-            return _parse_installation(output.decode(errors="replace"), python)
+            installed = _parse_installation(output.decode(errors="replace"), python)
+            latest_start = process.create_time() + START_TIME_ERROR
+            return installed._replace(is_newer_than_process=latest_start < installed.installed_at)
     return None
 
 

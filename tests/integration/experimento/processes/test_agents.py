@@ -6,6 +6,7 @@ import shlex
 import socket
 import subprocess
 import sys
+import time
 import tomllib
 from contextlib import ExitStack
 
@@ -18,10 +19,10 @@ from comun.installation import ROOT
 from comun.process_start import read_start_time
 from experimento.exits import Exit
 from experimento.journal.worker_records import read_agents
-from experimento.processes.agents import check_agents
+from experimento.processes.agents import START_TIME_ERROR, check_agents
 from experimento.system.reading import read_system
 from tests.support import forks
-from tests.support.waiting import free_port
+from tests.support.waiting import free_port, wait_until
 
 AGENT = str(ROOT / "celery_accounting")
 RECENT = {"checks_ownership": False}  # a worker's record has this key from 1.9.2 to 1.9.5
@@ -122,6 +123,15 @@ def test_a_process_that_started_before_the_upgrade_has_to_restart(app):
     app.install("1.9.6")
     app.start("worker", "worker", started=1, **RECENT)
     assert app.read_refusal().endswith("«worker»: reinícielo, para que cargue el que ya está instalado.")
+
+
+def test_a_web_server_that_has_not_published_has_to_restart_after_the_upgrade_too(app):
+    app.install("1.9.4")
+    app.start("web")
+    latest_start = time.time() + START_TIME_ERROR + 0.1
+    wait_until(lambda: time.time() > latest_start, 20)
+    app.install("1.9.6")
+    assert app.read_refusal().endswith("«web»: reinícielo, para que cargue el que ya está instalado.")
 
 
 @pytest.mark.parametrize(("fields", "is_refused"), [({}, True), (RECENT, False), ({"agent_version": "1.9.6"}, False)])
