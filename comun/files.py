@@ -9,10 +9,10 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, NamedTuple, TextIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TextIO, cast
 
 from comun.i18n.language import _
 from comun.inputs.text_reader import GIB, MIB, TooLarge, read_bounded, refuse_if_out_of_memory
@@ -20,6 +20,8 @@ from comun.reasons import WORDS, reason
 
 if sys.platform != "win32":
     import fcntl
+if TYPE_CHECKING:
+    import sqlite3
 
 log = logging.getLogger(__name__)
 
@@ -75,10 +77,53 @@ def read_state(path: Path) -> Any:
     try:
         return read_json(path, STATE_LIMIT)
     except TooLarge as exc:
-        names = (path.with_name(f"{path.name}.ajeno-{number}") for number in itertools.count(1))
-        aside = path.rename(next(name for name in names if not name.exists()))
+        aside = move_aside(path)
         log.warning("%s", _("Aviso: {why}. Se aparta como {name}.", why=exc, name=aside.name))
         raise FileNotFoundError(errno.ENOENT, exc.cause, str(path)) from exc
+
+
+def move_aside(path: Path) -> Path:
+    """Rename a file to the first free `NAME.ajeno-N`, and return that. Raises OSError."""
+    names = (path.with_name(f"{path.name}.ajeno-{number}") for number in itertools.count(1))
+    return path.rename(next(name for name in names if not name.exists()))
+
+
+def sync_file(file: BinaryIO) -> None:
+    """Return once what was written to a file would survive a power cut. Raises OSError."""
+    file.flush()
+    if sys.platform == "darwin":  # its fsync leaves the data in the drive's cache
+        with suppress(OSError):  # a network file system may not have this
+            fcntl.fcntl(file, fcntl.F_FULLFSYNC)
+            return
+    os.fsync(file.fileno())
+
+
+def sync_directory(directory: Path) -> None:
+    """Make a directory's new and renamed entries survive a power cut. Windows has no such call. Raises OSError."""
+    if sys.platform == "win32":
+        return
+    descriptor = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as exc:
+        if exc.errno not in (errno.EINVAL, errno.ENOTSUP):  # as on a folder that a virtual machine shares
+            raise
+    finally:
+        os.close(descriptor)
+
+
+def make_synced_directory(directory: Path) -> None:
+    """Create a private directory and its parents, so that they survive a power cut. Raises OSError."""
+    if not directory.is_dir():
+        make_synced_directory(directory.parent)
+        directory.mkdir(mode=OWN_DIRECTORY, exist_ok=True)
+        sync_directory(directory.parent)
+
+
+def sync_each_commit(db: "sqlite3.Connection") -> None:
+    """Make a connection's commits survive a power cut."""
+    db.execute("PRAGMA synchronous = FULL")
+    db.execute("PRAGMA fullfsync = ON")  # for macOS, as in `sync_file`
 
 
 def replace(path: Path, text: str, *, errors: str = "backslashreplace") -> None:

@@ -11,10 +11,9 @@ import time
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
 
 from comun import files
-from comun.config.settings import is_loopback
+from comun.config.addresses import normalize_store_address
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.ledger_format import LEDGER, LOGS
@@ -36,7 +35,7 @@ def claim_directory(directory: Path, store_urls: Iterable[str]) -> sqlite3.Conne
     `store_urls` are the addresses of this suite's store. Returns None if the lock file is unusable: the log manager
     reports an unusable directory itself, and waits for it.
     """
-    own_addresses = {_normalize_address(url) for url in store_urls}
+    own_addresses = {normalize_store_address(url, socket.gethostname()) for url in store_urls}
     path = directory / CLAIM
     try:
         files.check_directory(directory, shared=True)
@@ -90,18 +89,3 @@ def _lock(db: sqlite3.Connection, own_addresses: set[str]) -> list[str]:
         db.rollback()
         time.sleep(0.01)
     raise sqlite3.OperationalError("the claim can be neither written nor read")
-
-
-def _normalize_address(url: str) -> str:
-    """Return a store's address without credentials, in one spelling. A local one includes this machine's name."""
-    parts = urlsplit(url)
-    hosts = parts.netloc.rpartition("@")[2].lower()
-    database = parts.path.strip("/") or "0"
-    options = dict(option.partition("=")[::2] for option in parts.query.split("&"))
-    if parts.scheme == "unix":
-        number = options.get("db", "0")
-        return f"{socket.gethostname()}:{Path(unquote(parts.path)).resolve()}" + (f"/{number}" if number != "0" else "")
-    if parts.scheme == "sentinel":
-        return f"{','.join(sorted(hosts.split(',')))}/{options.get('primary', '')}/{database}"
-    host = socket.gethostname() if is_loopback(parts.hostname or "localhost") else parts.hostname
-    return f"{host}:{parts.port or 6379}/{options.get('db', database)}"

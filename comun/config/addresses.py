@@ -1,8 +1,10 @@
 """Validate the URLs in settings. Each parser returns its input, or raises ValueError with the allowed form."""
 
+import ipaddress
 import re
 from base64 import b64encode
-from urllib.parse import SplitResult, urlsplit
+from pathlib import Path
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -24,6 +26,29 @@ _CUT_LOGIN = re.compile(
 def is_rabbitmq(broker_url: str) -> bool:
     """Return whether this is a RabbitMQ URL."""
     return broker_url.startswith(("amqp://", "amqps://"))
+
+
+def is_loopback(host: str) -> bool:
+    """Return whether a host name or address refers to this machine."""
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
+
+
+def normalize_store_address(url: str, this_host: str) -> str:
+    """Return a store's address without credentials, in one spelling. A local one includes `this_host`."""
+    parts = urlsplit(url)
+    hosts = parts.netloc.rpartition("@")[2].lower()
+    database = parts.path.strip("/") or "0"
+    options = dict(option.partition("=")[::2] for option in parts.query.split("&"))
+    if parts.scheme == "unix":
+        number = options.get("db", "0")
+        return f"{this_host}:{Path(unquote(parts.path)).resolve()}" + (f"/{number}" if number != "0" else "")
+    if parts.scheme == "sentinel":
+        return f"{','.join(sorted(hosts.split(',')))}/{options.get('primary', '')}/{database}"
+    host = this_host if is_loopback(parts.hostname or "localhost") else parts.hostname
+    return f"{host}:{parts.port or 6379}/{options.get('db', database)}"
 
 
 def choose_store_url(broker_url: str, store_url: str) -> str:

@@ -1,6 +1,5 @@
 """Load and validate the settings from environment variables into one frozen object."""
 
-import ipaddress
 import os
 import sys
 from collections.abc import Callable, Mapping, MutableMapping
@@ -25,14 +24,6 @@ RELOADED = ("RECEPTOR_", "CHECK_DEADLINE", "MONITOR_RESEND_", "MONITOR_MAX_IN_FL
 T = TypeVar("T")
 _removed_variables: dict[str, str] = {}  # variables that `isolate_environment` removed from the environment
 _withheld_variables: dict[str, str] = {}  # variables for this process alone, which not even the user's programs get
-
-
-def is_loopback(host: str) -> bool:
-    """Return whether a host name or address refers to this machine."""
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"
 
 
 def setting(variable: str, default: T, parse: Callable[[str], Any] = str, *, file: str = "") -> T:
@@ -169,7 +160,7 @@ class Settings:
 
     def checked(self) -> "Settings":
         """Return these settings after checking that they are consistent. Raises ConfigurationError."""
-        if not (self.monitor_token or self.monitor_allow_public or is_loopback(self.monitor_host)):
+        if not (self.monitor_token or self.monitor_allow_public or addresses.is_loopback(self.monitor_host)):
             raise ConfigurationError(
                 _(
                     "MONITOR_HOST={host}: para atender a otras máquinas, defina MONITOR_TOKEN, "

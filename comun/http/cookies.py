@@ -13,7 +13,7 @@ from urllib.response import addinfourl
 
 from yarl import URL
 
-from comun.config.settings import is_loopback
+from comun.config.addresses import is_loopback
 
 # Browsers ignore any other attribute. `http.cookiejar` would drop the whole cookie, as for `Max-Age=60.0`.
 _ATTRIBUTE = re.compile(

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from yarl import URL
 
-from comun.config.addresses import add_login_hint
-from comun.config.settings import get_user_environment, is_loopback
+from comun.config.addresses import add_login_hint, is_loopback
+from comun.config.settings import get_user_environment
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.reasons import reason

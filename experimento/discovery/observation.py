@@ -7,7 +7,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from celery_accounting.event import Event, Kind
-from comun.config.settings import is_loopback
+from comun.config.addresses import is_loopback
 from comun.http.client import Response
 from experimento.discovery import applications
 from experimento.discovery.trace import locate_id

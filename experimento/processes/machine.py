@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 
-from comun.config.settings import is_loopback
+from comun.config.addresses import is_loopback
 from experimento.journal.containers import ProcessId
 from experimento.journal.worker_records import is_running
 from experimento.supervision.protection import list_own_pids
