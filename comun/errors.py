@@ -83,7 +83,7 @@ class WrongClock(SuiteError):
 
 
 class FilesUnavailable(SuiteError):
-    """Raised when the log manager cannot write its files or its ledger (disk full, no permission)."""
+    """Raised when the log manager or the API cannot write its files (disk full, no permission)."""
 
     retry_after = 1
 

@@ -1,6 +1,6 @@
-"""Accept checks: write them to the outbox with group commit, then publish them in batches.
+"""Accept checks with group commit: sync them to the intake file, write them to the outbox, and publish them in batches.
 
-A check is accepted only when the store has confirmed its outbox entry. Concurrent requests share one write.
+A check is accepted only when both the disk and the store have confirmed it. Concurrent requests share one write.
 """
 
 import asyncio
@@ -10,17 +10,18 @@ import threading
 import time
 from collections import deque
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, field
 
 from comun.checks import Check, make_requested
 from comun.config.settings import Settings
-from comun.errors import AcceptanceUncertain, Overloaded, StoreUnavailable, SuiteError
+from comun.errors import AcceptanceUncertain, FilesUnavailable, Overloaded, StoreUnavailable, SuiteError
 from comun.i18n.language import N_
 from comun.ids import add_target_key, new_id
 from comun.messages import Hop, Route
 from comun.messaging.bus import Bus
 from comun.store import UNNUMBERED, Write, Writer
+from comun.store.intake_files import IntakeFiles
 from comun.store.outbox import Outbox
 from comun.store.retry import Loop, retry_with_backoff, sleep_safely
 from monitor.results import Counting
@@ -35,7 +36,6 @@ LINGER = 0.25  # maximum seconds to wait for a fuller batch while any queue has 
 POLL_INTERVAL = 0.005  # seconds between polls of busy queues or a crowded outbox
 REST = 0.003  # seconds of pause after a message, for each check in it
 LONGEST_REST = 0.1  # maximum seconds of that pause
-INLINE_WRITE_LIMIT = 0.01  # maximum seconds that an inline write may block the event loop
 HEAD_START = 0.0003  # seconds for the HTTP response to reach the client before workers compete for CPU
 PLACEHOLDER_CHECK = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
 
@@ -144,7 +144,11 @@ class _Group:
 class Intake:
     """Accepts checks in one API process. One thread writes them to the outbox, and another publishes them."""
 
-    def __init__(self, settings: Settings, bus: Bus, outbox: Outbox, counting: Counting) -> None:
+    def __init__(
+        self, settings: Settings, bus: Bus, outbox: Outbox, counting: Counting, files: IntakeFiles | None = None
+    ) -> None:
+        """Without `files` only the store keeps the checks. That suits scheduled ones, for which no client waits."""
+        self._files = files
         self._accept_timeout = settings.accept_timeout
         self._grace = int(settings.resend_grace * 1e6)
         self._clock = bus.clock
@@ -158,19 +162,15 @@ class Intake:
         self._writer = Writer()
         self._publisher = Publisher(bus, self._in_flight)
         self._open = _Group()
-        self._closed: _Group | None = None  # an unfinished inline write; it goes first, to keep writes in order
-        self._can_write_inline = False  # the last write was fast and had a single check
-        self._is_answering = False  # this iteration of the event loop has already written inline
         self._group_lock = threading.Lock()
-        self._write_lock = threading.Lock()
         self._written = threading.Condition()
         self._loop = Loop("intake", self._write_next, lambda: 0.0 if self._open.checks else None)
 
     def accept(self) -> str:
         """Accept one check and return its id once it is in the outbox. Blocks for at most the accept timeout.
 
-        Raises Overloaded if too many checks are in flight, WrongClock if the system clock is implausible, and
-        AcceptanceUncertain if the broker does not confirm the write in time.
+        Raises Overloaded if too many checks are in flight, WrongClock if the system clock is implausible,
+        FilesUnavailable if the disk refuses the check, and AcceptanceUncertain if the write is not confirmed in time.
         """
         group, check, deadline = self._join()
         self._wait(group, deadline)
@@ -209,10 +209,6 @@ class Intake:
         """Like `accept`, but for requests served on the process's event loop."""
         loop = asyncio.get_running_loop()
         group, check, deadline = self._join()
-        if self._can_write_inline and not self._is_answering and self._write_alone(group):
-            self._is_answering = True  # later requests in this loop iteration use group commit
-            loop.call_soon(self._end_inline_write)
-            return check.id
         if group.future is None:
             group.future = loop.create_future()
             loop.call_later(self._accept_timeout, _resolve, group.future)
@@ -248,8 +244,8 @@ class Intake:
             timeout = AcceptanceUncertain(N_("el broker no confirmó la escritura a tiempo"), check.id)
             self._withdraw(group, [check, *others], timeout)
             raise timeout
-        if isinstance(group.error, Overloaded):
-            raise Overloaded(str(group.error)) from group.error
+        if isinstance(group.error, Overloaded | FilesUnavailable):
+            raise type(group.error)(str(group.error)) from group.error
         if group.error is not None:
             raise AcceptanceUncertain(str(group.error), check.id) from group.error
         return check.id
@@ -267,65 +263,26 @@ class Intake:
         if withdrawn:
             self._counting.refused([check.id for check in checks], reason)
 
-    def _write_alone(self, group: _Group) -> bool:
-        """Write a single-check group inline on the event loop, which saves two thread switches.
-
-        Returns whether the write succeeded. If not, the writer thread takes over the same write and reports any error.
-        """
-        if len(group.checks) > 1 or not self._write_lock.acquire(blocking=False):
-            return False
-        try:
-            if not self._can_write_inline or group is not self._open:
-                return False
-            closed_group = self._close()
-            if len(closed_group.checks) == 1:  # a request in another thread may have joined before it closed
-                self._attempt_write(group, within=INLINE_WRITE_LIMIT)
-                self._closed = None
-                return True
-        except Exception:
-            log.debug("write=left to the thread", exc_info=True)
-        finally:
-            self._write_lock.release()
-        return False
-
-    def _end_inline_write(self) -> None:
-        self._is_answering = False
-        self._publisher.wake()
-
-    def _close(self) -> _Group:
-        """Close the open group and return it for writing. Later requests join a new group."""
-        if self._closed is None:
-            with self._group_lock:
-                self._closed = self._open
-                self._open = _Group()
-        return self._closed
-
-    def _attempt_write(self, group: _Group, within: float | None = None) -> None:
+    def _attempt_write(self, group: _Group, ids: Sequence[str]) -> None:
         """Write a group in one round trip and queue its checks for the publisher. Raises StoreUnavailable."""
-        self._can_write_inline = False
-        started_at = time.monotonic()
         if not group.write.number:
             group.write = self._writer.next()
-        ids = [check.id for check in group.checks]
         counter_commands = self._counting.accepted(group.checks)
-        outbox_size = self._outbox.add(ids, self._grace, write=group.write, counting=counter_commands, within=within)
+        outbox_size = self._outbox.add(
+            ids, self._grace, write=group.write, counting=counter_commands, marks=self._files is not None
+        )
         self._in_flight.update_count(outbox_size)
         self._publisher.pending += group.checks
 
-        # The next write may block the event loop only if this one shows a fast store and little traffic.
-        was_fast = time.monotonic() - started_at < INLINE_WRITE_LIMIT
-        has_room = outbox_size < min(THROTTLE_THRESHOLD, self._in_flight.limit)
-        self._can_write_inline = len(ids) == 1 and was_fast and has_room and not self._has_replicas
-
     def _write_next(self) -> None:
-        """Close and write the next group, after throttling if too many checks are in flight."""
-        with self._write_lock:
-            if self._in_flight.count > THROTTLE_THRESHOLD:
-                self._in_flight.wait_while_crowded()
-            group = self._close()
-            self._closed = None
-            if group.checks:  # unless all were withdrawn
-                self._write(group)
+        """Close and write the open group, after throttling if too many checks are in flight."""
+        if self._in_flight.count > THROTTLE_THRESHOLD:
+            self._in_flight.wait_while_crowded()
+        with self._group_lock:
+            group = self._open
+            self._open = _Group()
+        if group.checks:  # unless all were withdrawn
+            self._write(group)
 
     def _write(self, group: _Group) -> None:
         """Write a group, retrying until its deadline, or refuse it if the in-flight limit is reached.
@@ -335,8 +292,10 @@ class Intake:
         try:
             if self._in_flight.count >= self._in_flight.limit:
                 self._in_flight.refuse(look_until=group.deadline)
-            retry_with_backoff(lambda: self._attempt_write(group), until=group.deadline, longest=RETRY_PAUSE)
-        except (StoreUnavailable, Overloaded) as exc:
+            ids = [check.id for check in group.checks]
+            with self._files.save(ids) if self._files else nullcontext():
+                retry_with_backoff(lambda: self._attempt_write(group, ids), until=group.deadline, longest=RETRY_PAUSE)
+        except (StoreUnavailable, Overloaded, FilesUnavailable) as exc:
             group.error = exc
         except BaseException as exc:
             group.error = exc

@@ -26,6 +26,7 @@ def create_app(
     results: Results,
     given_up: Callable[[], list[str]] = list,
     check_store: Callable[[], None] = lambda: None,
+    check_disk: Callable[[], None] = lambda: None,
     targets: Targets = NO_TARGETS,
     calls: TargetCalls | None = None,
 ) -> Flask:
@@ -47,10 +48,10 @@ def create_app(
             return await options.request_check(query, enqueue_check)
 
         # This does the job of `celery.send_task("platform_request", queue="platform")`. But it first saves the check's
-        # id in the *outbox*: a list in Redis, from which the monitor sends again whatever gets lost.
+        # id on the disk, and in the *outbox*: a list in Redis, from which the monitor sends again whatever gets lost.
         check_id = await enqueue_check()
         return build_json_response({"status": ENQUEUED, "id": check_id}, location=f"/status/{check_id}")
 
     app.add_url_rule("/status/<check_id>", view_func=options.show_check)  # the result, once it has arrived
-    add_health_routes(app, outbox, given_up, check_store)
+    add_health_routes(app, outbox, given_up, check_store, check_disk)
     return app

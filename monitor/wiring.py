@@ -21,7 +21,7 @@ from comun.store import requirements as store_requirements
 from comun.store.target_calls import TargetCalls
 from monitor.check_view import watch_routes
 from monitor.web import create_app
-from monitor.worker import bus, figures, intake, journal, outbox, results, settings, targets
+from monitor.worker import bus, figures, intake, intake_files, journal, outbox, results, settings, targets
 from observatorio.panel import metrics, snapshot
 from observatorio.panel.api import Sources, make_api
 from observatorio.panel.panel import Panel
@@ -37,11 +37,11 @@ configure_log_format(settings.log_format, Role.API.id)  # in a worker, Celery's 
 client = store.connect(settings.store, timeout=0.5)  # the panel's requests time out after 2.5 s
 read = partial(snapshot.read_snapshot, client, queues.connect(settings.broker_url, client, patience=1.0))
 list_supervised = partial(list_supervised_processes, settings.var_dir, settings.broker_url)
-read_durability = partial(store_requirements.read_durability, client)
 
 calls = TargetCalls(bus.store)  # the calls of scheduled jobs to `/heartbeat/NAME`
 code_watch = CodeWatch(bus.store, Role.API)  # reports an error in an edited route, with its line
-beat = heartbeat.make_server_callback(bus.store, Role.API.id, code_watch.start)  # tells the panel that the API lives
+# Tells the panel that the API lives. Its first call also starts the API's background work.
+beat = heartbeat.make_server_callback(bus.store, Role.API.id, code_watch.start, intake_files.start_accepting)
 refusal = make_guard(
     token=settings.monitor_token,
     allow_public=settings.monitor_allow_public,
@@ -59,6 +59,7 @@ def build_app() -> Flask:
         results=results,
         given_up=partial(heartbeat.read_given_up, bus.store),
         check_store=partial(store_requirements.check, settings),
+        check_disk=intake_files.check,
         targets=targets,
         calls=calls,
     )
@@ -73,7 +74,7 @@ def build_app() -> Flask:
 def _build_panel_routes() -> Blueprint:
     """Return the panel's page, its JSON under `/api/`, and `/metrics`."""
     sources = Sources(
-        panel=Panel(read, settings.monitor_target, settings.check_deadline, list_supervised, read_durability),
+        panel=Panel(read, settings.monitor_target, settings.check_deadline, list_supervised),
         figures=figures,
         journal=journal,
         outbox=outbox,

@@ -24,6 +24,7 @@ LATEST = 4_102_444_800  # the year 2100, epoch seconds: no time in the store is 
 DECODE_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, MalformedMessage)
 KINDS = {
     store.OUTBOX: "zset",
+    store.INTAKE_GROUPS: "hash",
     store.ATTEMPTS: "hash",
     store.CLOCK: "string",
     store.LATEST_ENDED: "string",

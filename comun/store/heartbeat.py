@@ -98,9 +98,7 @@ def start(
     return make_loop(client, role, done, in_hand=in_hand, queues=queues, fields=fields).start()
 
 
-def make_server_callback(
-    client: redis.Redis, role: str, on_start: Callable[[], object] = bool
-) -> Callable[[object], object]:
+def make_server_callback(client: redis.Redis, role: str, *on_start: Callable[[], object]) -> Callable[[object], object]:
     """Return a callback that a web server calls with the port of each request. The first call starts the heartbeat.
 
     By then the server has forked, and only a request reveals its port. That call also runs `on_start`.
@@ -115,7 +113,8 @@ def make_server_callback(
             port = _parse_port(asked)
             begun = True
             loop.start()
-            on_start()
+            for action in on_start:
+                action()
 
     return beat
 

@@ -5,6 +5,7 @@ while there is no leader or no broker, and wall clock changes do not affect it (
 """
 
 from collections.abc import Sequence
+from enum import IntEnum
 from typing import Any, NamedTuple, cast
 
 import orjson
@@ -12,28 +13,34 @@ import redis
 from redis.client import Pipeline
 
 from comun import store
+from comun.checks import Check
 from comun.errors import MalformedMessage, StoreUnavailable
 from comun.i18n.language import _
 from comun.ids import parse_id, requested_at
 from comun.store import IS_NEW, RUN, UNNUMBERED, Command, Write, entries
+from comun.store.result_codec import encode_result, make_result_key
 from comun.store.script import Script
 
 REPLICATION_TIMEOUT = 500  # milliseconds to wait for replicas to confirm a write
+_GROUPS_PER_CALL = 200  # a script blocks the store while it runs
 _CHUNK = 1_000  # ids per command; Lua's stack holds 8,000 values
 
-# Arguments: the clock, outbox and writer keys, the write number (0 for none), the clock's initial value, the grace
-# period, the number of ids, the ids, then the counter commands as JSON. Returns the number of pending checks.
+# Arguments: the clock, outbox and writer keys, the key of the groups' markers (empty for none), the write number (0 for
+# none), the clock's initial value, the grace period, the number of ids, the ids, then the counter commands as JSON.
+# Returns the number of pending checks.
 _ADD = f"""{RUN}{IS_NEW}
-local clock, outbox, writer, number, start, grace, count = unpack(ARGV, 1, 7)
+local clock, outbox, writer, markers, number, start, grace, count = unpack(ARGV, 1, 8)
 local now = redis.call('GET', clock)  -- a key of the wrong type fails here, before the write is noted as done
 local pending = redis.call('ZCARD', outbox)
-if number == '0' or is_new(writer, number) then
+local is_marked = markers ~= '' and redis.call('HEXISTS', markers, ARGV[9]) == 1
+if not is_marked and (number == '0' or is_new(writer, number)) then
+  if markers ~= '' then redis.call('HSET', markers, ARGV[9], 1) end
   if not now then redis.call('SET', clock, start) end
   local due = string.format('%.0f', (tonumber(now) or tonumber(start)) + grace)
-  for place = 8, 7 + count do
+  for place = 9, 8 + count do
     pending = pending + redis.call('ZADD', outbox, 'NX', due, ARGV[place])
   end
-  run(ARGV[8 + count])
+  run(ARGV[9 + count])
 else
   redis.call('EXPIRE', writer, 86400)  -- writes, or nobody could wait until replicas have what was written before
 end
@@ -65,6 +72,20 @@ redis.call('ZREM', outbox, unpack(ids))
 redis.call('HDEL', attempts, unpack(ids))
 """
 
+# Arguments: the markers and outbox keys, then groups of ids that are separated by spaces. Returns a `GroupState` each.
+_READ_GROUP_STATES = """
+local function read_state(group)
+  if redis.call('HEXISTS', ARGV[1], string.match(group, '%S*')) == 0 then return 0 end
+  for id in string.gmatch(group, '%S+') do
+    if redis.call('ZSCORE', ARGV[2], id) then return 1 end
+  end
+  return 2
+end
+local states = {}
+for place = 3, #ARGV do states[place - 2] = read_state(ARGV[place]) end
+return states
+"""
+
 # Arguments: the outbox and attempts keys, then the id, score and attempts of each check.
 _POSTPONE = """
 for place = 3, #ARGV, 3 do
@@ -74,6 +95,24 @@ for place = 3, #ARGV, 3 do
   end
 end
 """
+
+
+# Arguments: the result key, id and result of each check.
+_REPLACE_RESULTS = """
+for place = 1, #ARGV, 3 do
+  if redis.pcall('HEXISTS', ARGV[place], ARGV[place + 1]) == 1 then
+    redis.call('HSET', unpack(ARGV, place, place + 2))
+  end
+end
+"""
+
+
+class GroupState(IntEnum):
+    """What the store knows of a group of ids that was added with a marker."""
+
+    FORGOTTEN = 0  # the marker is gone, so the store has lost the write
+    IN_FLIGHT = 1  # some of the ids are in the outbox
+    ENDED = 2  # all have left it
 
 
 class Pending(NamedTuple):
@@ -93,6 +132,7 @@ class Outbox:
         self._replicas = replicas
         self._add = Script(client, _ADD)
         self._finish = Script(client, _FINISH)
+        self._read_group_states = Script(client, _READ_GROUP_STATES)
         self._postpone = Script(client, _POSTPONE)
 
     def add(
@@ -102,26 +142,40 @@ class Outbox:
         *,
         write: Write = UNNUMBERED,
         counting: Sequence[Command] = (),
-        within: float | None = None,
+        marks: bool = False,
     ) -> int:
         """Add ids, first due after `grace` microseconds, and run the `counting` commands. Return the outbox's size.
 
-        `counting` holds the Redis commands that update counters. `write` is an idempotency key.
+        `counting` holds the Redis commands that update counters. `write` is an idempotency key. With `marks`, the
+        ids are a group of an intake file: the write leaves its marker, and does nothing if that is there already.
 
         Takes one round trip. A retry with the same `write` is safe, even if the checks have ended since. Without
-        `write`, a retry repeats `counting`. `within` is the timeout of `Script`, and is ignored when replicas must
-        confirm. Raises StoreUnavailable.
+        `write`, a retry repeats `counting`. Raises StoreUnavailable.
         """
-        keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer)
+        keys = (store.CLOCK, store.OUTBOX, store.WRITERS + write.writer, store.INTAKE_GROUPS if marks else "")
         initial_clock = requested_at(ids[0])
         with store.translate_errors():
             args: list[str | bytes | int] = [*keys, write.number, initial_clock, grace, len(ids), *ids]
             args.append(orjson.dumps(counting))
             if not self._replicas:
-                return cast(int, self._add(*args, within=within))
+                return cast(int, self._add(*args))
             pipe = self._client.pipeline(transaction=False)
             pipe.eval(_ADD, 0, *args)
             return int(self._execute_confirmed(pipe)[0])
+
+    def read_group_states(self, groups: Sequence[str]) -> list[GroupState]:
+        """Return the state of each group of ids, which spaces separate. Raises StoreUnavailable."""
+        states = []
+        with store.translate_errors():
+            for start in range(0, len(groups), _GROUPS_PER_CALL):
+                chunk = groups[start : start + _GROUPS_PER_CALL]
+                states += self._read_group_states(store.INTAKE_GROUPS, store.OUTBOX, *chunk)
+        return list(map(GroupState, states))
+
+    def unmark(self, groups: Sequence[str]) -> None:
+        """Delete the markers of groups that have left their intake file. Raises StoreUnavailable."""
+        with store.translate_errors():
+            self._client.hdel(store.INTAKE_GROUPS, *(group.partition(" ")[0] for group in groups))
 
     def clock(self, start: int, step: int = 0) -> int:
         """Advance the clock by `step` and return its time in microseconds. A new clock begins at `start`.
@@ -210,6 +264,12 @@ class Outbox:
             for first in range(0, len(ids), _CHUNK):
                 keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS)
                 self._finish(*keys, *ids[first : first + _CHUNK])
+
+    def replace_results(self, checks: Sequence[Check]) -> None:
+        """Overwrite the stored results of these checks, unless they were trimmed. Raises StoreUnavailable."""
+        args = [value for check in checks for value in (make_result_key(check.id), check.id, encode_result(check))]
+        with store.translate_errors():
+            self._client.eval(_REPLACE_RESULTS, 0, *args)
 
     def latest_ended(self) -> int:
         """Return the greatest score of an ended check, or 0 if none has ended.

@@ -5,7 +5,7 @@ server checks permissions and cluster slots when it queues a command, so the che
 """
 
 from collections.abc import Iterator
-from typing import Any, cast
+from typing import Any
 
 import redis
 
@@ -60,18 +60,6 @@ def check_format(client: redis.Redis) -> None:
     """Raise NewerFormat if a later release has changed the store's keys. Raises StoreUnavailable."""
     version = entries.fetch_reply(client, "GET", store.FORMAT)
     formats.check_version(f"broker ({store.FORMAT})", version, formats.BROKER_VERSION)
-
-
-def read_durability(client: redis.Redis) -> bool | None:
-    """Return whether accepted writes outlast a crash of the store; None if it does not say. Raises StoreUnavailable."""
-    try:
-        with store.translate_errors():
-            if not cast("dict[str, int]", client.info("persistence"))["aof_enabled"]:
-                return False
-            # On a slow disk, `everysec` postpones the write itself.
-            return cast("dict[str, str]", client.config_get("appendfsync"))["appendfsync"] != "everysec"
-    except (redis.ResponseError, KeyError):  # a managed service
-        return None
 
 
 def list_probe_commands(*, is_broker: bool, replicas: int = 0, database: int = 0) -> Iterator[list[str]]:

@@ -19,22 +19,18 @@ class Script:
         self._idle: list[Any] = []  # connections
         self._pid = os.getpid()
 
-    def __call__(self, *args: str | bytes | int, within: float | None = None) -> Any:
+    def __call__(self, *args: str | bytes | int) -> Any:
         """Run the script with `args` as ARGV and return its reply. Raises redis.RedisError.
 
-        If an idle connection fails, the call is retried on a new one. With `within`, a timeout in seconds for callers
-        that must not block, it neither retries nor connects. The script may have run even if this raises.
+        If an idle connection fails, the call is retried on a new one. The script may have run even if this raises.
         """
         if self._pid != os.getpid():  # a forked child must not use its parent's connections
             self._idle = []
             self._pid = os.getpid()
         try:
-            connection = self._idle.pop()
-            return self._run(connection, args, timeout=within) if within else self._run(connection, args)
+            return self._run(self._idle.pop(), args)
         except (IndexError, redis.ConnectionError, redis.TimeoutError):
             pass  # no idle connection, or the broker closed it
-        if within:
-            raise redis.TimeoutError
         return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)
 
     def close(self) -> None:
@@ -42,16 +38,16 @@ class Script:
         while self._idle:
             self._idle.pop().disconnect()
 
-    def _run(self, connection: Any, args: tuple[str | bytes | int, ...], **timeout: float) -> Any:
+    def _run(self, connection: Any, args: tuple[str | bytes | int, ...]) -> Any:
         """Reuse a connection only after reading its reply, or the next caller would receive that reply."""
         try:
             try:
                 command: Any = ("EVALSHA", self._digest, 0, *args)
                 connection.send_packed_command([pack_command(command)], check_health=False)
-                answer = connection.read_response(**timeout)
+                answer = connection.read_response()
             except NoScriptError:
                 connection.send_command(b"EVAL", self._text, 0, *args)
-                answer = connection.read_response(**timeout)
+                answer = connection.read_response()
         except BaseException as exc:
             if isinstance(exc, redis.ResponseError) and not isinstance(exc, redis.ReadOnlyError):
                 # An error reply leaves the connection usable. READONLY is the exception: a failover may move the

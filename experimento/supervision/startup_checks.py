@@ -6,6 +6,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -19,8 +20,7 @@ from comun.installation import shell_join
 from comun.reasons import reason
 from comun.secrets import mask_url
 from comun.store.handshake import ServerTooOld
-from comun.store.requirements import read_durability
-from comun.store.windows_advice import DURABLE_OPTIONS, add_windows_advice
+from comun.store.windows_advice import add_windows_advice
 from experimento.output.terminal import echo
 from experimento.supervision import orphans
 from experimento.supervision.broker import is_port_free
@@ -55,7 +55,7 @@ def require_posix() -> None:
 
 
 def check_windows_start(settings: Settings, *, reload: bool) -> None:
-    """Raise SuiteError if `up` cannot start on Windows. Warn if its Redis can lose accepted checks."""
+    """Raise SuiteError if `up` cannot start on Windows."""
     if reload:
         raise SuiteError(
             _("En Windows, --reload solo funciona en WSL. Tras un cambio: python -m experimento restart NOMBRE")
@@ -63,15 +63,11 @@ def check_windows_start(settings: Settings, *, reload: bool) -> None:
     if not settings.has_store:
         raise SuiteError(_("Windows no tiene broker incluido: con RabbitMQ, defina también STORE_URL."))
     try:
-        with store.connect(settings.store, timeout=REDIS_TIMEOUT) as client:
-            is_durable = read_durability(client)
+        store.command(settings.store, "PING", timeout=REDIS_TIMEOUT)
     except StoreUnavailable as exc:
         problem = f"{mask_url(settings.store)}: {exc}"
         has_advice = isinstance(exc.__cause__, ServerTooOld)
         raise SuiteError(problem if has_advice else add_windows_advice(problem)) from exc
-    if is_durable is False:
-        warning = _("Aviso: si este Redis se cae, puede perder consultas aceptadas. Arránquelo con: {options}")
-        echo(warning.format(options=DURABLE_OPTIONS))
 
 
 def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> int:
@@ -162,6 +158,8 @@ def _require_writable(directory: Path, variable: str) -> Path:
         if str(path).encode(errors="ignore").decode() != str(path):  # URLs and records need valid UTF-8
             raise OSError(errno.EILSEQ, os.strerror(errno.EILSEQ))
         path.mkdir(mode=files.OWN_DIRECTORY, parents=True, exist_ok=True)
+        with suppress(PermissionError):  # the parent may be unreadable
+            files.sync_directory(path.parent)
         files.check_directory(path, shared=variable == "LOGS_DIR")
         with tempfile.TemporaryFile(dir=path) as file:
             file.write(b"\n")

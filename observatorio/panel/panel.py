@@ -23,7 +23,6 @@ from observatorio.panel.target_rows import Overview
 
 CACHE_SECONDS = 0.4  # seconds for which a state is cached
 RETRY_SECONDS = 2.0  # seconds before an unavailable broker is tried again
-DURABILITY_SECONDS = 60.0  # between two readings of how the store saves its data
 
 Read = Callable[[Sequence[Chunk], float], Snapshot]
 Compose = Callable[[], Mapping[str, Any]]
@@ -38,13 +37,9 @@ class Panel:
         target: float,
         deadline: float = DEADLINE,
         list_supervised: Callable[[], Collection[str]] = tuple,
-        read_durability: Callable[[], bool | None] = lambda: None,
     ) -> None:
         """`list_supervised` returns the names of the processes that `up` runs."""
         self._list_supervised = list_supervised
-        self._read_durability = read_durability
-        self._is_durable: bool | None = None
-        self._durability_expires_at = 0.0  # monotonic seconds
         self._read = read
         self._target = target
         self._deadline = deadline
@@ -77,16 +72,10 @@ class Panel:
             fresh_for = CACHE_SECONDS
             self._overview = board.overview(now) if board else None
             self._read_at = now
-            if time.monotonic() >= self._durability_expires_at:
-                self._is_durable = self._read_durability()
-                self._durability_expires_at = time.monotonic() + DURABILITY_SECONDS
         except StoreUnavailable:
-            self._durability_expires_at = 0.0  # it may come back with other settings
             fresh_for = RETRY_SECONDS
         snapshot, snapshot_plan = self._last_read or (make_empty_snapshot(new_plan.chunks), new_plan)
         broker: responses.Broker = {"ok": True} if fresh_for == CACHE_SECONDS else {"ok": False, "seen": self._read_at}
-        if not broker["ok"] and self._is_durable is not None:
-            broker["durable"] = self._is_durable
         return partial(
             build_state,
             snapshot,

@@ -332,7 +332,6 @@ class Target(TargetRow):
 class Broker(TypedDict):
     ok: bool
     seen: NotRequired[float | None]
-    durable: NotRequired[bool]  # while it is away: whether it saved each write before answering, if that is known
 
 
 @_described(N_("Lo que se sabe ahora; `answered` es la hora de la última respuesta, `model` lo que hay detrás."))

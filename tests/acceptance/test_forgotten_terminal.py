@@ -259,10 +259,9 @@ def test_a_second_log_manager_in_another_folder_is_named_and_loses_nothing(room)
     assert (code, "log managers en varias carpetas" in output) == (Exit.MET, True), output
 
 
-@pytest.mark.parametrize(("appendonly", "is_durable"), [("no", False), ("yes", True)])
-def test_the_panel_calls_accepted_checks_safe_only_if_they_outlast_the_broker(room, appendonly, is_durable):
+def test_a_check_outlasts_the_broker_with_only_the_api_running(room):
     def start_broker():
-        options = ("--port", str(room.broker_port), "--appendonly", appendonly, "--appendfsync", "always")
+        options = ("--port", str(room.broker_port))
         room.spawn("broker", str(find_binary()), "--bind", "127.0.0.1", *options)
         wait_until(lambda: read_state()["broker"]["ok"], 60)
 
@@ -274,6 +273,5 @@ def test_the_panel_calls_accepted_checks_safe_only_if_they_outlast_the_broker(ro
     assert requests.get(f"{room.url}/status", timeout=60).ok
     room.kill("broker")
     wait_until(lambda: not read_state()["broker"]["ok"], 60)
-    assert read_state()["broker"]["durable"] is is_durable
     start_broker()
-    assert read_state()["outbox"]["size"] == int(is_durable)
+    wait_until(lambda: read_state()["outbox"]["size"] == 1, 60)

@@ -15,10 +15,6 @@ import { failingTargets, refreshTargets, showTargets } from './targets.js';
 
 const POLL_MS = 1000;
 const STALE_MS = 3000;
-const ACCEPTED_CHECKS = { // by whether the store is durable; nothing is said if that is unknown
-  true: _('Las ya aceptadas están a salvo.'),
-  false: _('Las ya aceptadas pueden perderse si Redis se reinicia, porque no guarda cada escritura en el disco.'),
-};
 
 const budget = new Budget('', 'api/budget');
 const live = { state: null, etag: null, seen: 0, resumed: Date.now() };
@@ -43,7 +39,6 @@ function arrange({ targets }) {
 function show(state) {
   arrange(state);
   $('broker-away').hidden = state.broker.ok || state.isLost;
-  write($('broker-data'), ACCEPTED_CHECKS[state.broker.durable] ?? '');
   showEvidence(state);
   showTargets(state);
   showPath(state);

@@ -30,23 +30,22 @@ def test_a_broker_that_was_restarted_is_told_the_script_again(echo: Script, brok
     assert echo("after") == "after"
 
 
-def test_an_answer_that_came_late_is_nobody_elses(echo: Script, broker_process: BrokerProcess) -> None:
+def test_an_answer_that_came_late_is_nobody_elses(broker_process: BrokerProcess) -> None:
+    echo = Script(store.connect(broker_process.url, timeout=0.5), "redis.call('SET', 'echo', 1) return ARGV[1]")
     echo("first")
     broker_process.client.client_pause(60_000, all=False)
     with pytest.raises(redis.TimeoutError):
-        echo("late", within=0.01)
+        echo("late")
     broker_process.client.client_unpause()
     assert echo("next") == "next"
 
 
-def test_who_may_not_wait_makes_no_connection_and_a_fork_has_none(echo: Script) -> None:
-    with pytest.raises(redis.TimeoutError):
-        echo("none yet", within=20)
+def test_a_fork_uses_no_connection_of_its_parent(echo: Script) -> None:
     echo("connects")
-    assert echo("kept", within=20) == "kept"
+    (parents_connection,) = echo._idle
     echo._pid = os.getppid()
-    with pytest.raises(redis.TimeoutError):
-        echo("the parent's", within=20)
+    assert echo("the child's") == "the child's"
+    assert parents_connection not in echo._idle
 
 
 @pytest.mark.parametrize(("code", "kept"), [("OOM", 1), ("READONLY", 0)])

@@ -49,7 +49,6 @@ class WatchedOutbox(EndingOutbox):
     def __init__(self, bus: Bus) -> None:
         super().__init__(bus.store)
         self.writes: list[int] = []
-        self.writers: list[str] = []  # the thread of each write
         self.taken: list[str] = []
         self.gate = threading.Event()
         self.gate.set()
@@ -57,9 +56,6 @@ class WatchedOutbox(EndingOutbox):
 
     def add(self, ids: Sequence[str], grace: int, **named: Any) -> int:
         self.writes.append(len(ids))
-        self.writers.append(threading.current_thread().name)
-        if named.get("within") and not self.gate.is_set():
-            raise StoreUnavailable("sin respuesta a tiempo")
         assert self.gate.wait(30)
         if self.breaks_with is not None:
             raise self.breaks_with
@@ -178,47 +174,6 @@ def test_a_request_alone_waits_for_nobody(stand: Accepts) -> None:
     assert set(here.outbox.writes) == {1}
 
 
-on_the_event_loop = pytest.mark.parametrize("stand", ["event loop"], indirect=True)
-
-
-def calm(here: Stand) -> Stand:
-    """Ask until a request was written without the thread, and the next one would be, too."""
-    wait_until(
-        lambda: here.intake.accept() and here.outbox.writers[-1] != "intake" and here.intake._can_write_inline,
-        timeout=60,
-    )
-    return here
-
-
-@on_the_event_loop
-def test_a_write_that_the_event_loop_gave_up_on_is_finished_by_the_thread_and_counts_once(stand: Accepts) -> None:
-    here = calm(stand(accept_timeout=60.0))
-    before = len(here.outbox.writers)
-    here.broker.freeze()
-    try:
-        waiting = [here.accept_soon()]
-        wait_until(lambda: "intake" in here.outbox.writers[before:], timeout=20)
-        waiting.append(here.accept_soon())
-        wait_until(lambda: here.intake._open.checks, timeout=20)  # the event loop goes on
-    finally:
-        here.broker.thaw()
-    assert here.outbox.writers[before] != "intake"
-    assert {each.result(60) for each in waiting} <= set(here.outbox.all_ids())
-    assert CounterStore(here.bus.store).totals()["accepted"] == here.outbox.size()
-
-
-@on_the_event_loop
-def test_of_requests_that_come_together_only_the_first_holds_up_the_event_loop(stand: Accepts) -> None:
-    here = calm(stand(accept_timeout=60.0))
-    before = len(here.outbox.writers)
-
-    async def together() -> list[str]:
-        return await asyncio.gather(*(here.intake.accept_async() for _ in range(20)))
-
-    assert set(asyncio.run(together())) <= set(here.outbox.all_ids())
-    assert set(here.outbox.writers[before + 1 :]) == {"intake"}
-
-
 def test_a_request_is_written_although_all_before_it_in_its_group_gave_up(stand: Accepts) -> None:
     here = stand(accept_timeout=0.1)
     with pytest.MonkeyPatch.context() as patch, pytest.raises(AcceptanceUncertain):
@@ -275,9 +230,9 @@ def test_a_group_whose_write_failed_looks_accepted_to_none_of_its_requests(
     futures = here.accept_in_two_groups(followers=10)
     errors = [future.exception(20) for future in futures]
     assert all(isinstance(each, AcceptanceUncertain) for each in errors)
-    with here.intake._write_lock:  # a request can give up just before the writer's last retry
-        assert here.outbox.taken == []
-        here.outbox.breaks_with = None
+    wait_until(lambda: len(here.tally.turned_away) == 11, timeout=20)  # a request can give up before the last retry
+    assert here.outbox.taken == []
+    here.outbox.breaks_with = None
     check_id = here.intake.accept()
     assert here.outbox.all_ids() == [check_id]
     wait_until(lambda: here.broker.sent("platform") == [[[[check_id, None]]]], timeout=20)

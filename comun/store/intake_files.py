@@ -1,0 +1,309 @@
+"""Keep each accepted check on the API's own disk until it has ended, so that no store can lose it (decision 0045).
+
+Each API process appends its groups of ids to an *intake file* of its own, a SQLite database in VAR_DIR/intake. The
+write that puts a group in the outbox also leaves a marker for it in the store. A store that has lost the marker has
+lost that write too, so the group is written again. A group with a marker and no id in the outbox has ended.
+"""
+
+import atexit
+import errno
+import hashlib
+import itertools
+import logging
+import os
+import sqlite3
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+
+from comun import files, formats
+from comun.checks import Check, make_requested
+from comun.config.addresses import normalize_store_address
+from comun.config.settings import Settings
+from comun.errors import FilesUnavailable, MalformedMessage, SuiteError
+from comun.i18n.language import N_, _
+from comun.ids import parse_id
+from comun.reasons import WORDS, reason
+from comun.store import Command
+from comun.store.outbox import GroupState, Outbox
+from comun.store.retry import start_periodic
+
+log = logging.getLogger(__name__)
+FOLDER = "intake"  # in VAR_DIR
+VERSION = 1  # PRAGMA user_version
+SWEEP_PERIOD = 0.5  # seconds
+_SELECT_GROUPS = "SELECT number, ids FROM groups ORDER BY number"
+Group = str  # the ids that were accepted in one write, separated by spaces
+
+
+class IntakeFile:
+    """One intake file, which this process has locked. Thread-safe. Its methods raise OSError and sqlite3.Error."""
+
+    def __init__(self, lock_path: Path, lock: int) -> None:
+        self.path = lock_path.with_suffix(".sqlite3")
+        self._lock_path = lock_path
+        self._lock = lock
+        self._db: sqlite3.Connection | None = None
+        self._inode = 0  # of the database that `_db` has open
+        self._in_use = threading.Lock()
+        self._unconfirmed: int | None = None  # the group whose write to the outbox is under way
+
+    @classmethod
+    def claim(cls, lock_path: Path) -> "IntakeFile | None":
+        """Return the file of this lock, or None if another process has it."""
+        lock = files.take_lock(lock_path)
+        return None if lock is None else cls(lock_path, lock)
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether someone has removed the folder, so that the lock excludes nobody."""
+        signature = files.read_signature(self._lock_path)
+        return signature is None or signature.inode != os.fstat(self._lock).st_ino
+
+    def add(self, group: Group) -> None:
+        """Sync a group to the disk. Sweeps ignore it until `confirm` or `withdraw`."""
+        with self._open() as db:
+            self._unconfirmed = db.execute("INSERT INTO groups (ids) VALUES (?)", (group,)).lastrowid
+
+    def confirm(self) -> None:
+        self._unconfirmed = None
+
+    def withdraw(self) -> None:
+        """Delete the group that was added last."""
+        try:
+            with self._open() as db:
+                db.execute("DELETE FROM groups WHERE number = ?", (self._unconfirmed,))
+        finally:
+            self._unconfirmed = None
+
+    def read_groups(self) -> dict[int, Group]:
+        """Return the confirmed groups by their number, oldest first."""
+        if self._db is None and not self.path.exists():
+            return {}
+        with self._open() as db:
+            return {number: ids for number, ids in db.execute(_SELECT_GROUPS) if number != self._unconfirmed}
+
+    def delete_groups(self, groups: dict[int, Group]) -> None:
+        with self._open() as db, db:
+            db.execute("BEGIN")
+            db.executemany("DELETE FROM groups WHERE number = ? AND ids = ?", groups.items())
+
+    def test_write(self) -> None:
+        with self._open() as db:
+            db.execute(f"PRAGMA user_version = {VERSION}")
+
+    def release(self) -> None:
+        """Close and unlock the file. An empty one is deleted, so that no sweep has to open it again."""
+        with self._in_use:
+            if self._db:
+                with suppress(OSError, sqlite3.Error):  # Windows deletes no file that `verify` is reading
+                    is_empty = self._db.execute("SELECT 1 FROM groups").fetchone() is None
+                    self._db.close()
+                    if is_empty:
+                        self.path.unlink()
+                self._db = None
+            os.close(self._lock)
+
+    @contextmanager
+    def _open(self) -> Iterator[sqlite3.Connection]:
+        """Yield the connection. It is opened anew after an error, and if the database was deleted or replaced."""
+        with self._in_use:
+            try:
+                signature = files.read_signature(self.path)
+                if self._db is None or signature is None or signature.inode != self._inode:
+                    self._disconnect()
+                    self._db = _connect(self.path)
+                    self._inode = self.path.stat().st_ino
+                yield self._db
+            except sqlite3.Error as exc:
+                self._disconnect()
+                if exc.sqlite_errorcode in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB):
+                    log.error("file=%s damaged=%s kept_in=%s", self.path, exc, files.move_aside(self.path))
+                raise
+
+    def _disconnect(self) -> None:
+        if self._db:
+            self._db.close()
+            self._db = None
+
+
+class IntakeFiles:
+    """The intake files of one store: this process's own, and those that ended processes have left."""
+
+    def __init__(
+        self, settings: Settings, outbox: Outbox, count_accepted: Callable[[Sequence[Check]], Sequence[Command]]
+    ) -> None:
+        """`count_accepted` returns the commands that count checks: a store that lost them has lost their count too."""
+        self._folder = settings.var_dir.absolute() / FOLDER
+        self._prefix = _identify_store(settings.var_dir, settings.store)
+        self._grace = int(settings.resend_grace * 1e6)
+        self._outbox = outbox
+        self._count_accepted = count_accepted
+        self._own: IntakeFile | None = None
+        self._claiming = threading.Lock()
+        self._sweeping = threading.Lock()
+        self._has_failed = False  # the latest attempt to save a group
+
+    def start(self) -> None:
+        """Sweep from now on, and a last time at exit, so that a graceful stop leaves no ended check behind."""
+        start_periodic(SWEEP_PERIOD, self.sweep, name="intake-files")
+        atexit.register(self._sweep_at_exit, os.getpid())
+
+    def start_accepting(self) -> None:
+        """Start in an API process. Its lock file shows `verify` that this VAR_DIR is an API's."""
+        with suppress(OSError):  # each request then gets the cause
+            self._claim_own()
+        self.start()
+
+    @contextmanager
+    def save(self, ids: Sequence[str]) -> Iterator[None]:
+        """Sync a group to the disk, for the block to write it to the outbox. If the block raises, delete it again.
+
+        Only one thread may call this. Raises FilesUnavailable.
+        """
+        self._has_failed = True
+        with _translate_errors():
+            file = self._claim_own()
+            file.add(" ".join(ids))
+        self._has_failed = False
+        try:
+            yield
+        except BaseException:
+            with suppress(OSError, sqlite3.Error):  # then it stays accepted, which its 503 allows for
+                file.withdraw()
+            raise
+        file.confirm()
+
+    def check(self) -> None:
+        """Raise FilesUnavailable if the latest group could not be saved, and the disk still takes no write."""
+        if self._has_failed:
+            with _translate_errors():
+                self._claim_own().test_write()
+            self._has_failed = False
+
+    def sweep(self) -> None:
+        """Write again the groups that the store has lost, and delete those that have ended.
+
+        Raises StoreUnavailable or FilesUnavailable.
+        """
+        with self._sweeping, _translate_errors():
+            own = self._own
+            if own:
+                self._sweep_file(own)
+            for path in sorted(self._folder.glob(f"{self._prefix}-*.sqlite3")):
+                if (own is None or path != own.path) and (left := IntakeFile.claim(path.with_suffix(".lock"))):
+                    try:
+                        self._sweep_file(left)
+                    finally:
+                        left.release()
+
+    def _sweep_file(self, file: IntakeFile) -> None:
+        groups = file.read_groups()
+        states = self._outbox.read_group_states(list(groups.values()))
+        ended: dict[int, Group] = {}
+        restored = 0
+        for (number, group), state in zip(groups.items(), states, strict=True):
+            if state is GroupState.FORGOTTEN and (ids := _parse_group(group)):
+                self._outbox.add(ids, self._grace, counting=self._count_accepted(make_requested(ids)), marks=True)
+                restored += len(ids)
+            elif state is not GroupState.IN_FLIGHT:
+                ended[number] = group
+        if restored:
+            log.warning("Consultas aceptadas que el broker había perdido, devueltas al outbox: %d", restored)
+        if ended:
+            file.delete_groups(ended)  # first: a group that outlived its marker would count as lost
+            self._outbox.unmark(list(ended.values()))
+
+    def _sweep_at_exit(self, pid: int) -> None:
+        if pid == os.getpid():  # forked children inherit this exit handler
+            with suppress(SuiteError):
+                self.sweep()
+
+    def _claim_own(self) -> IntakeFile:
+        """Return this process's file: the first that no other process has."""
+        with self._claiming:
+            if self._own and self._own.is_deleted:
+                with self._sweeping:
+                    self._own.release()
+                    self._own = None
+            numbers = itertools.count(1)
+            while self._own is None:
+                files.make_synced_directory(self._folder)
+                self._own = IntakeFile.claim(self._folder / f"{self._prefix}-{next(numbers)}.lock")
+            return self._own
+
+
+def read_saved_ids(var_dir: Path, store_url: str) -> list[str] | None:
+    """Return the ids in a store's intake files, or None if no API has kept any in this VAR_DIR. Changes nothing.
+
+    Raises FilesUnavailable or NewerFormat.
+    """
+    lock_paths = list((var_dir / FOLDER).glob(f"{_identify_store(var_dir, store_url)}-*.lock"))
+    if not lock_paths:
+        return None
+    ids = []
+    for lock_path in lock_paths:
+        path = lock_path.with_suffix(".sqlite3").resolve()
+        try:
+            with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as db:
+                if _read_version(db, path):  # or else it is being created
+                    ids += [
+                        check_id for _number, group in db.execute(_SELECT_GROUPS) for check_id in _parse_group(group)
+                    ]
+        except sqlite3.Error as exc:
+            if path.exists():  # an empty one is deleted
+                raise FilesUnavailable(f"{path}: {exc}") from exc
+    return ids
+
+
+def _identify_store(var_dir: Path, store_url: str) -> str:
+    """Return the prefix of a store's files. It stays if the machine is renamed, or VAR_DIR moves with its socket."""
+    address = normalize_store_address(store_url, this_host="localhost").replace(str(var_dir.resolve()), "")
+    return hashlib.sha256(os.fsencode(address)).hexdigest()[:12]
+
+
+def _connect(path: Path) -> sqlite3.Connection:
+    files.open_bytes(path, "ab").close()  # SQLite gives its other files the permissions of this one
+    db = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+    try:
+        is_new = not _read_version(db, path)
+        files.sync_each_commit(db)
+        db.execute("PRAGMA journal_mode = WAL")
+        if is_new:
+            db.executescript(
+                f"BEGIN; CREATE TABLE groups (number INTEGER PRIMARY KEY, ids TEXT NOT NULL); "
+                f"PRAGMA user_version = {VERSION}; COMMIT"
+            )
+            files.sync_directory(path.parent)
+    except BaseException:
+        db.close()
+        raise
+    return db
+
+
+def _read_version(db: sqlite3.Connection, path: Path) -> int:
+    version: int = db.execute("PRAGMA user_version").fetchone()[0]
+    formats.check_version(path.name, version, VERSION)
+    return version
+
+
+def _parse_group(group: Group) -> list[str]:
+    ids = []
+    for word in group.split():
+        with suppress(MalformedMessage):  # the file was edited or damaged
+            ids.append(parse_id(word))
+    return ids
+
+
+@contextmanager
+def _translate_errors() -> Iterator[None]:
+    """Raise FilesUnavailable with the cause. It is sent to clients, so it is in Spanish and has no path."""
+    message = N_("no se puede guardar la consulta en VAR_DIR: {why}")
+    try:
+        yield
+    except OSError as exc:
+        raise FilesUnavailable(message.format(why=reason(exc))) from exc
+    except (sqlite3.Error, formats.NewerFormat) as exc:
+        is_full = getattr(exc, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+        raise FilesUnavailable(message.format(why=_(WORDS[errno.ENOSPC]) if is_full else exc)) from exc
