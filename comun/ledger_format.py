@@ -143,7 +143,7 @@ class Committed(NamedTuple):
 
 MARK = ", ".join(Committed._fields)  # the matching columns of the `files` table
 
-# Created when a log manager opens the ledger. They only add to version 2: a release without them ignores them.
+# Created when a log manager opens the ledger. They only add to version 2.
 TARGETS_SCHEMA = (
     """CREATE TABLE IF NOT EXISTS causes ( -- of the unavailable checks
         id BLOB PRIMARY KEY, cause TEXT NOT NULL -- comun.causes.Cause.packed
@@ -155,8 +155,7 @@ TARGETS_SCHEMA = (
 
 # ---- rotation --------------------------------------------------------------------------------------------------------
 
-# Created by the first size-based rotation. They only add to version 2: to a release without them, a rotated file is an
-# older generation whose lines are archived.
+# Created by the first size-based rotation. They only add to version 2.
 ROTATION_SCHEMA = (
     """CREATE TABLE rotated (
         name TEXT, generation INTEGER,
@@ -198,7 +197,20 @@ def name_rotated_file(name: str, number: int) -> str:
 
 # ---- the block -------------------------------------------------------------------------------------------------------
 
+_TIMESTAMP = re.compile(rb"\[[^\]]*\] - ")  # of any component's line
 BLOCK_HEADER = struct.Struct(">Q")  # header of the pending-block file: the offset at which its block is appended
+
+
+def is_cut_block(tail: bytes, name: str) -> bool:
+    """Return whether bytes have the form of an append to this file that a power cut has interrupted.
+
+    The last line may be partial, and a file system may fill the rest with null bytes.
+    """
+    *lines, partial_line = tail.rstrip(b"\0").split(b"\n")
+    if name == LOGS:
+        return all(map(_TIMESTAMP.match, lines)) and partial_line[:1] in (b"", b"[")
+    answers = [status.text.encode() for status in ANSWER_LINES]
+    return set(lines) <= set(answers) and any(answer.startswith(partial_line) for answer in answers)
 
 
 def is_pending_block(tail: bytes, place: int, kept: bytes) -> bool:

@@ -29,6 +29,7 @@ ledger = Ledger(
     kept=settings.logs_kept,
     quiet=QUIET,
     names=targets_file.follow_names(settings),
+    overrule=outbox.replace_results,
 )
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
 claim_at_start(bus, settings.logs_dir.resolve(), settings.store)

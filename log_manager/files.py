@@ -20,11 +20,12 @@ from comun.inputs.text_reader import (
     UnreadableText,
     detect_encoding,
 )
-from comun.ledger_format import BLOCK_HEADER, Committed, ends_a_line, is_pending_block
+from comun.ledger_format import BLOCK_HEADER, Committed, ends_a_line, is_cut_block, is_pending_block
 from comun.resaved import CONVERSION_LIMIT, convert_to_utf8, has_checks, is_blank, is_resaved, relocate_mark
 
 log = logging.getLogger(__name__)
 QUIET = 0.25  # seconds without a change after which an editor is assumed to have finished saving
+_LONGEST_BLOCK = 16 * MIB  # above the lines of any one message
 _QUIET_ROUNDS = 8  # maximum waits for an editor; the write lock is held meanwhile
 
 
@@ -82,6 +83,11 @@ class AppendedFile:
                 raise self._make_interference_error()
         return result
 
+    def sync(self) -> None:
+        """Return once the appended lines would survive a power cut. Raises OSError."""
+        with files.open_bytes(self.path, "rb+") as file:
+            files.sync_file(file)
+
     def _recover(self, committed: Committed | None) -> Committed:
         """Recover a file that does not match its committed state.
 
@@ -97,7 +103,10 @@ class AppendedFile:
         if not lexists(self.path):
             files.open_bytes(self.path, "ab").close()
         self._convert(committed)
-        return self._begin() if committed is None else self._resume(committed)
+        recovered = self._begin() if committed is None else self._resume(committed)
+        self.sync()
+        files.sync_directory(self.path.parent)  # the file may be new, and its predecessor renamed
+        return recovered
 
     def _is_intact(self, committed: Committed) -> bool:
         """Return whether the file has the same inode and encoding, and a line ends at the committed length."""
@@ -178,6 +187,8 @@ class AppendedFile:
     def _resume(self, committed: Committed) -> Committed:
         """Resume at the end of the file, which is either an edited copy of ours or a different file."""
         self._remove_uncommitted(committed.length)
+        if not self._is_examined and self._has_tail_of_own_lines(committed):
+            self._truncate(committed.length)
         with files.open_bytes(self.path, "rb+") as file:
             committed = relocate_mark(file, committed)
             if file.seek(0, os.SEEK_END) > committed.length and ends_a_line(file, committed.length):
@@ -210,6 +221,18 @@ class AppendedFile:
                 elif is_whole_file and record.startswith(BLOCK_HEADER.pack(offset)):  # otherwise it was committed
                     file.truncate(0)
 
+    def _has_tail_of_own_lines(self, committed: Committed) -> bool:
+        """Return whether the committed lines are in place, and only lines of this file's form follow them.
+
+        A power cut leaves such a tail, and can take its side file. The restart can also renumber the file's device.
+        """
+        with files.open_bytes(self.path, "rb") as file:
+            if not ends_a_line(file, committed.length):
+                return False
+            file.seek(committed.length)
+            tail = file.read(_LONGEST_BLOCK)
+            return bool(tail) and not file.read(1) and is_cut_block(tail, self.path.name)
+
     def _has_our_lines(self) -> bool:
         with files.open_bytes(self.path, "rb") as file:
             return has_checks(file, self.path.name)
@@ -227,9 +250,12 @@ class AppendedFile:
         with files.open_bytes(self.path, "rb+") as file:
             if not self._is_pending_block(file, length):
                 file.seek(length)
+                is_own = not self._is_examined and is_cut_block(file.read(_LONGEST_BLOCK), self.path.name)
+                file.seek(length)
                 aside = self._set_aside(file)
                 log.warning("file=%s foreign_bytes=%d kept_in=%s", self.path, file.tell() - length, aside)
-                _announce_foreign_text(self.path.name)
+                if not is_own:
+                    _announce_foreign_text(self.path.name)
             file.truncate(length)
             os.fsync(file.fileno())
 
@@ -259,6 +285,8 @@ class AppendedFile:
             try:
                 with file:
                     shutil.copyfileobj(source, file)
+                    files.sync_file(file)
+                files.sync_directory(aside.parent)
             except BaseException:
                 aside.unlink()
                 raise

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from comun import files as own
-from comun.causes import UNRECORDED
+from comun.causes import UNRECORDED, unpack
 from comun.checks import Check
 from comun.errors import FilesUnavailable
 from comun.i18n.language import _, use_session_language
@@ -46,6 +46,7 @@ from log_manager.rotation import Rotation, release
 log = logging.getLogger(__name__)
 _SAVE_NAME = "INSERT OR REPLACE INTO targets VALUES (?, ?)"
 LOCK_WAIT = 5.0  # seconds to wait for the write lock before logging and retrying; 10 s would count as a hang
+_ENDS = (Hop.RECEIVED, Hop.ABANDONED)
 _EVERY_HOP = (1 << len(Hop)) - 1
 _CHUNK = 900  # parameters of one SELECT; SQLite before 3.32 allows 999
 
@@ -102,8 +103,8 @@ class NewLines(NamedTuple):
 class Ledger:
     """The ledger and both text files of one directory. Safe for use by several processes.
 
-    Each batch is one transaction: take the write lock, restore the files to their committed length, append, commit. A
-    crash leaves at most an uncommitted tail, which the next transaction truncates.
+    Each batch is one transaction: take the write lock, restore the files to their committed length, append, sync,
+    commit. A crash or a power cut leaves at most an uncommitted tail, which the next transaction truncates.
     """
 
     def __init__(
@@ -115,11 +116,13 @@ class Ledger:
         kept: int = 0,
         quiet: float = 0.0,
         names: Mapping[str, str] | Callable[[], Mapping[str, str]] | None = None,
+        overrule: Callable[[Sequence[Check]], object] = bool,
     ) -> None:
         """`in_flight` returns those of the given ids that are in the outbox; it may raise StoreUnavailable.
 
         `max_size` (bytes; 0 disables rotation) and `kept` are passed to Rotation, and `quiet` to AppendedFile.
         `names` maps the keys of named targets to their names, or returns a new such mapping after each edit.
+        `overrule` gets the recorded results that a batch contradicts; it may raise StoreUnavailable too.
         """
         self._directory = directory
         self._path = directory / LEDGER
@@ -129,6 +132,7 @@ class Ledger:
         self._db: sqlite3.Connection | None = None
         self._generations: dict[str, int] = {}  # file name → generation, in the current transaction
         self._in_flight = in_flight
+        self._overrule = overrule
         self._read_names = names if callable(names) else None
         self._names = names() if callable(names) else names or {}
         self._cut_from = b""  # the cursor of `cut`
@@ -154,6 +158,9 @@ class Ledger:
             # 1. Decide what is new.
             written_hops = self._read_written_hops(db, checks)
             additions = plan_additions(written_hops, hop, checks)
+            has_repeated_ends = hop in _ENDS and len(additions.rows) < len(checks)
+            if has_repeated_ends and (recorded := _read_contradicted_results(db, hop, checks)):
+                self._overrule(recorded)
             # 2. Upsert a row for each check, with the number of its line in the answers file.
             first_line = files[ANSWERS].lines
             line_numbers = {check_id: first_line + n for n, (check_id, _) in enumerate(additions.answers)}
@@ -266,6 +273,8 @@ class Ledger:
                     before = files.copy()
                     yield db, files
                     grown = [(mark.length, mark.lines, name) for name, mark in files.items() if mark != before[name]]
+                    for _length, _lines, name in grown:  # the ledger must never list a line that a power cut can take
+                        self._files[name].sync()
                     db.executemany("UPDATE files SET length = ?, lines = ? WHERE name = ?", grown)
                     db.execute("COMMIT")
                     self._names = names
@@ -361,6 +370,7 @@ class Ledger:
             if inode is None:
                 _connect(new, journal="DELETE").close()  # without a WAL, the single file is complete
                 new.rename(self._path)  # atomic, so readers never see a ledger without tables
+                own.sync_directory(self._directory)
             db = _connect(self._path, names=self._names)
             self._wal = _get_inode(wal)
         directory_stat = self._directory.stat()
@@ -376,6 +386,24 @@ def _read_file_record(db: sqlite3.Connection, name: str) -> tuple[Committed | No
         return None, 0
     *state, generation = row
     return Committed(*state), generation
+
+
+def _read_contradicted_results(db: sqlite3.Connection, hop: Hop, checks: Sequence[Check]) -> list[Check]:
+    """Return the recorded result of each check that now ends with another status.
+
+    A store that has lost a result asks again, and may get "unavailable" where the files already say "available".
+    """
+    query = (
+        "SELECT status, t2, t3, t4, t5, t6, cause FROM checks LEFT JOIN causes USING (id) WHERE id = ? AND status != ?"
+    )
+    results = []
+    for check in checks:
+        new_status = check.status if hop is Hop.RECEIVED else Status.UNANSWERED
+        for status, *path_times, abandoned_at, cause in db.execute(query, (to_bytes(check.id), new_status)):
+            times = [abandoned_at] if status == Status.UNANSWERED else path_times
+            trail = (check.trail[0], *times)
+            results.append(Check(check.id, Status(status), trail, unpack(cause) if cause else UNRECORDED))
+    return results
 
 
 def _record_utc_offsets(db: sqlite3.Connection, events: Sequence[Event]) -> None:
@@ -407,8 +435,9 @@ def _connect(path: Path, journal: str = "WAL", names: Mapping[str, str] | None =
     db = sqlite3.connect(path, timeout=LOCK_WAIT, isolation_level=None, check_same_thread=False)
     try:
         db.execute(f"PRAGMA journal_mode = {journal}")
-        db.execute("PRAGMA synchronous = NORMAL")  # survives process crashes; for power cuts see decision 0006
+        own.sync_each_commit(db)
         _prepare(db, path, names or {})
+        db.execute("PRAGMA wal_checkpoint(PASSIVE)")  # syncs a commit whose process was killed before it could
     except BaseException:
         db.close()  # otherwise it keeps its locks until garbage collection
         raise
