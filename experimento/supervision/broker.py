@@ -22,6 +22,7 @@ from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
 from comun.reasons import describe_error
+from comun.store.retry import Loop
 
 MIN_VERSION = (6, 2)  # appendonly files with timestamps and the commands that the store uses
 NO_SERVER_ADVICE = N_(
@@ -31,6 +32,8 @@ NO_SERVER_ADVICE = N_(
   - export BROKER_URL=redis://servidor:6379/0   (un broker que ya funcione)"""
 )
 
+DATA = "broker"  # the folder in VAR_DIR
+SYNC_PERIOD = 1.0  # seconds
 SOCKET = "broker.sock"
 PROBE = "broker.test"  # as long as SOCKET, so that it also tests the path limit
 CONFIGURATION = """\
@@ -77,6 +80,31 @@ class Broker:
         return str(self.binary), str(self.configuration)
 
 
+class BrokerSyncer:
+    """Syncs the broker's append-only files once a second, so that a power cut costs little of the panel's history.
+
+    With the broker's own `appendfsync everysec`, a slow disk would also postpone the writes (decision 0010).
+    """
+
+    def __init__(self, var_dir: Path) -> None:
+        self._folder = var_dir / DATA
+        self._loop = Loop("broker-sync", self.sync, lambda: SYNC_PERIOD)
+
+    def start(self, _say: object) -> None:
+        self._loop.start()
+
+    def stop(self) -> None:
+        """Go on while the suite drains. The thread ends with the supervisor."""
+
+    def sync(self) -> None:
+        for path in self._folder.rglob("*.aof"):
+            # A compaction may have deleted the file, and the broker reports a failing disk itself.
+            with suppress(OSError), files.open_bytes(path, "rb") as file:
+                files.sync_file(file)
+        with suppress(OSError):
+            files.sync_directory(self._folder)  # the broker syncs only the subfolder that it creates
+
+
 def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
     """Choose the server, socket and password, and write the configuration. Existing data in `var_dir` is kept.
 
@@ -87,7 +115,7 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
     Raises SuiteError if no server is installed, `port` is in use, no directory can hold the socket, or a file or
     directory cannot be created.
     """
-    data = var_dir / "broker"
+    data = var_dir / DATA
     identity = _load_identity(var_dir / "broker.json")
     try:
         if port and not is_port_free(port):
@@ -99,6 +127,9 @@ def prepare(var_dir: Path, port: int = 0, *, fsync: str = "no") -> Broker:
             )
         _make_private(data)
         files.replace(var_dir / "broker.json", json.dumps(identity))
+        with files.open_bytes(var_dir / "broker.json", "rb") as file:
+            files.sync_file(file)
+        files.sync_directory(var_dir)
         broker = Broker(
             Path(identity["server"]), var_dir / "broker.conf", _choose_socket_path(data), identity["password"], port
         )

@@ -20,8 +20,9 @@ from experimento.exits import Exit
 from experimento.output.terminal import shorten_path
 from experimento.supervision import last_run, storage
 from experimento.supervision.alert_trial import AlertTrials
+from experimento.supervision.broker import BrokerSyncer
 from experimento.supervision.console.console import Console
-from experimento.supervision.plan import API, ChildSpec
+from experimento.supervision.plan import API, BROKER, ChildSpec
 from experimento.supervision.probes import Probes
 from experimento.supervision.provenance import describe_services
 from experimento.supervision.readiness import ReadinessNotifier
@@ -90,6 +91,8 @@ def supervise(
     trials = AlertTrials(settings) if any(spec.name == Role.MONITOR.id for spec in specs) else None
     notify_socket = get_notify_socket()
     notifier = ReadinessNotifier(notify_socket) if notify_socket and not IS_WINDOWS else None
+    syncer = BrokerSyncer(settings.var_dir) if any(spec.stage == BROKER for spec in specs) else None
+    companions = (syncer, keeper, watchdog, trials, notifier)  # notify last
     supervisor = Supervisor(
         specs,
         console=console,
@@ -108,7 +111,7 @@ def supervise(
         welcome=welcome,
         watcher=watcher,
         draining=draining,
-        companions=[companion for companion in (keeper, watchdog, trials, notifier) if companion],  # notify last
+        companions=[companion for companion in companions if companion],
     )
     try:
         exit_code = asyncio.run(supervisor.run())
