@@ -21,7 +21,7 @@ from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
-from experimento.reconciliation.verify import reconcile_suite
+from experimento.reconciliation.verify import reconcile_all, reconcile_suite
 from experimento.supervision.external_workers import list_problems
 from experimento.supervision.running import explain_store_errors, find
 
@@ -54,7 +54,7 @@ def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit
         suite = replace(suite, logs_dir=logs_dir)
     try:
         with explain_store_errors(suite, settings):
-            report = reconcile_suite(suite, ids)
+            report = reconcile_all(suite, settings) if ids is None else reconcile_suite(suite, ids)
     except MalformedMessage as exc:
         raise click.UsageError(f"--ids: {exc}") from exc
     if as_json:

@@ -57,6 +57,7 @@ class SuiteSnapshot:
     answers_written: int  # committed lines in the answers files, according to the ledger
     logs: LogLines | None  # None: rotated or deleted, so its lines count as archived
     answers: Statuses | None  # None: as for `logs`
+    missing: IdColumns = field(default=IdColumns.from_raw(b""))  # accepted, but in neither the outbox nor the ledger
     first_answer: int = 1  # line number of the first answer
     notes: tuple[str, ...] = field(default=())
     cut: TrimmedTotals = field(default=TrimmedTotals())
@@ -73,7 +74,7 @@ class Scope:
         self.everything = wanted is None
         self.plain = np.full(len(evidence.plain), self.everything)
         ledger_ids = evidence.rows.ids
-        ids = evidence.pending if wanted is None else wanted
+        ids = evidence.pending.joined(evidence.missing) if wanted is None else wanted
         positions = ledger_ids.positions(ids)
         self.outside = ids.subset(positions < 0)
         self.rows = np.full(len(ledger_ids), self.everything)

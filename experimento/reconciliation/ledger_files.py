@@ -170,8 +170,8 @@ def _describe_set_aside(directory: Path) -> str:
     if not names:
         return ""
     return _(
-        "En {names} hay líneas de consultas que el libro de registro no conoce, y no se comparan. Si se repuso de una "
-        "copia, le faltan las consultas posteriores a ella.",
+        "En {names} hay líneas de consultas que el libro de registro no conoce, y no se comparan. Tras un corte de "
+        "luz, se escribieron de nuevo. Si el libro se repuso de una copia, le faltan las consultas posteriores a ella.",
         names=", ".join(names),
     )
 

@@ -1,14 +1,22 @@
 """Entry points that reconcile a log directory with the outbox, for `verify` and for every run."""
 
+import socket
+import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import redis
 
 from comun import store
-from comun.messages import Status
+from comun.config.settings import Settings
+from comun.i18n.language import _
+from comun.messages import Role, Status
+from comun.store import heartbeat
+from comun.store.intake_files import SWEEP_PERIOD, read_saved_ids
 from comun.store.outbox import Outbox
 from experimento.reconciliation.evidence import SuiteSnapshot
 from experimento.reconciliation.findings import ReconciliationReport
@@ -18,9 +26,58 @@ from experimento.reconciliation.reconcile import reconcile
 from experimento.runs import trails
 from experimento.supervision.running import Running
 
+_POLL_PAUSE = 0.1  # seconds
 
-def reconcile_suite(suite: Running, ids: Iterable[str] | None = None) -> ReconciliationReport:
-    """Reconcile all checks of a suite, or only the accepted `ids`.
+
+def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
+    """Reconcile all checks of a suite, with those that only the API's intake files have.
+
+    Raises StoreUnavailable, LedgerUnreadable or FilesUnavailable.
+    """
+    client = store.connect(suite.store, timeout=10)
+    read_outbox = Outbox(client).all_ids
+    read_saved = partial(read_saved_ids, settings.var_dir, suite.store)
+    saved_ids = read_saved()  # first, because a check goes from there to the outbox, and on to the ledger
+    evidence = _take_evidence(suite.logs_dir, read_outbox)
+
+    saved = IdColumns.from_texts(check_id for check_id in saved_ids or () if check_id > evidence.cut.up_to)
+    untraced = saved.subset(~evidence.pending.holds(saved) & ~evidence.rows.ids.holds(saved))
+    missing = _wait_for_writes(untraced, read_saved, read_outbox, settings.accept_timeout)
+    notes = list(evidence.notes)
+    if len(missing):
+        notes.append(_("La API guarda en VAR_DIR consultas que el broker ha perdido. Arránquela, y las reenviará."))
+    if saved_ids is None or _has_remote_api(client):
+        text = _(
+            "No se ve en VAR_DIR={var_dir} el archivo de consultas aceptadas de cada API, así que no se sabe si falta "
+            "alguna que el broker haya perdido. Con --ids se comprueban las que usted indique.",
+            var_dir=settings.var_dir,
+        )
+        notes.append(text)
+    return reconcile(replace(evidence, missing=missing, notes=tuple(notes)))
+
+
+def _wait_for_writes(
+    suspects: IdColumns,
+    read_saved: Callable[[], list[str] | None],
+    read_outbox: Callable[[], list[str]],
+    timeout: float,
+) -> IdColumns:
+    """Return the saved checks that stay out of the outbox. A running API writes or refuses each within `timeout`."""
+    deadline = time.monotonic() + timeout + SWEEP_PERIOD
+    while len(suspects) and time.monotonic() < deadline:
+        time.sleep(_POLL_PAUSE)
+        suspects = suspects.subset(~IdColumns.from_texts(read_outbox()).holds(suspects))
+        suspects = suspects.subset(IdColumns.from_texts(read_saved() or ()).holds(suspects))
+    return suspects
+
+
+def _has_remote_api(client: redis.Redis) -> bool:
+    beats = heartbeat.filter_running(heartbeat.read_beats(client).values(), time.time())
+    return any(beat["role"] == Role.API.id and beat["host"] != socket.gethostname() for beat in beats)
+
+
+def reconcile_suite(suite: Running, ids: Iterable[str]) -> ReconciliationReport:
+    """Reconcile the accepted `ids` of a suite.
 
     Raises StoreUnavailable, LedgerUnreadable, or MalformedMessage for an invalid id.
     """
@@ -36,13 +93,15 @@ def reconcile_run(suite: Running, ids: Iterable[str]) -> dict[str, Any]:
 def reconcile_directory(
     logs_dir: Path, read_outbox: Callable[[], Iterable[str]], ids: Iterable[str] | None = None
 ) -> ReconciliationReport:
-    """Reconcile a directory with the outbox that `read_outbox` returns. The suite may be running.
-
-    The outbox is read before the ledger, because a check leaves the outbox only after the ledger records its end.
-    """
+    """Reconcile a directory with the outbox that `read_outbox` returns. The suite may be running."""
     wanted = None if ids is None else IdColumns.from_texts(ids)
+    return reconcile(_take_evidence(logs_dir, read_outbox), wanted)
+
+
+def _take_evidence(logs_dir: Path, read_outbox: Callable[[], Iterable[str]]) -> SuiteSnapshot:
+    """The outbox is read before the ledger, because a check leaves the outbox only after the ledger records its end."""
     evidence = take_snapshot(logs_dir, IdColumns.from_texts(read_outbox()))
-    return reconcile(_add_new_checks(evidence, logs_dir, read_outbox), wanted)
+    return _add_new_checks(evidence, logs_dir, read_outbox)
 
 
 def _add_new_checks(evidence: SuiteSnapshot, logs_dir: Path, read_outbox: Callable[[], Iterable[str]]) -> SuiteSnapshot:
