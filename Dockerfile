@@ -11,7 +11,7 @@ COPY --from=packages /app/venv venv
 COPY . .
 # The only writable folders. The program creates its own subfolders, because a mounted volume may belong to root.
 # /data has the mode of its tmpfs in compose.yaml: some versions of runc give a tmpfs the mode of the folder under it.
-RUN python3 -m compileall -q -x '^\./venv' . && install -d -o 10001 -g 10001 -m 700 /data /logs /runs /fallback && chmod 1777 /data
+RUN python3 -m compileall -q -x '^\./venv' . && install -d -o 10001 -g 10001 -m 700 /data /api /logs /runs /fallback && chmod 1777 /data
 ENV VAR_DIR=/data/var LOGS_DIR=/logs/suite RUNS_DIR=/runs
 USER 10001:10001
 EXPOSE 5000

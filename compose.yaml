@@ -39,8 +39,9 @@ services:
       <<: *environment
       MONITOR_ALLOW_PUBLIC: "sí" # `ports` binds to localhost only; otherwise set MONITOR_TOKEN
       MONITOR_HOSTS: api # the host name that Prometheus uses
+      VAR_DIR: /api/var # keeps each accepted check until it has ended
     ports: ["127.0.0.1:${PORT:-5000}:5000"]
-    volumes: ["runs:/runs"]
+    volumes: ["api:/api", "runs:/runs"]
     healthcheck: # the image's own check, `status`, passes before the API listens
       test: >- # a shell command, because podman 4.3 splits the items of a list at their spaces
         no_proxy=127.0.0.1 venv/bin/python -c
@@ -101,4 +102,4 @@ services:
       - ./deploy/grafana/dashboard.json:/dashboards/suite.json:ro
     restart: unless-stopped
 
-volumes: {broker: , logs: , runs: , rabbitmq: , prometheus: }
+volumes: {api: , broker: , logs: , runs: , rabbitmq: , prometheus: }

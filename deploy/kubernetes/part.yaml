@@ -12,6 +12,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch # or each restart would make VAR_DIR group-writable, which `up` refuses
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: suite
