@@ -1,0 +1,209 @@
+"""A check that got 200 has exactly one answer line after a power cut, and after its store has forgotten it."""
+
+import json
+import random
+import signal
+import subprocess
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+
+import psutil
+import pytest
+import requests
+
+from comun import store
+from comun.ledger_format import ANSWERS, LEDGER, LOGS
+from comun.messages import Status
+from comun.store.intake_files import read_saved_ids
+from experimento.exits import Exit
+from experimento.runs.trails import read_ledger_trails
+from experimento.supervision.broker import find_binary
+from experimento.supervision.probes import Probes
+from tests.support.power_cut import Disk
+from tests.support.waiting import free_port, wait_until
+
+QUICK = {"MONITOR_RESEND_GRACE": "0.5"}
+
+
+class PlainRedis:
+    """The README's `redis-server`, which saves only on request and when it stops."""
+
+    def __init__(self, folder):
+        self._port = free_port()
+        self._folder = folder
+        self.url = f"redis://127.0.0.1:{self._port}/0"
+        self.client = store.connect(self.url, timeout=20)
+        self.start()
+
+    def start(self):
+        options = ("--bind", "127.0.0.1", "--port", str(self._port), "--dir", self._folder, "--save", "")
+        self._process = subprocess.Popen([find_binary(), *options], stdout=subprocess.DEVNULL)
+        wait_until(Probes(self.url, "").broker_answers, 20)
+
+    def kill(self):
+        self._process.kill()
+        self._process.wait()
+
+    def kill_and_start(self):
+        self.kill()
+        self.start()
+
+
+@pytest.fixture
+def plain_redis(tmp_path):
+    server = PlainRedis(tmp_path)
+    yield server
+    server.kill()
+
+
+def ask(suite):
+    response = requests.get(f"{suite.url}/status", timeout=60)
+    assert response.status_code == 200, response.text
+    return response.json()["id"]
+
+
+@contextmanager
+def loading(*suites):
+    """Yield the growing list of the ids that got 200."""
+    accepted = []
+    stop = threading.Event()
+
+    def keep_asking(suite):
+        while not stop.wait(0.01):
+            with suppress(AssertionError, requests.RequestException):
+                accepted.append(ask(suite))
+
+    with ThreadPoolExecutor(4 * len(suites)) as clients:
+        for suite in suites * 4:
+            clients.submit(keep_asking, suite)
+        try:
+            yield accepted
+        finally:
+            stop.set()
+
+
+def wait_for_more(accepted, count):
+    wanted = len(accepted) + count
+    wait_until(lambda: len(accepted) >= wanted, 120, step=0.001)
+
+
+def kill_at_once(suite):
+    processes = [psutil.Process(pid) for pid in (suite.process.pid, *suite.processes())]
+    for number in (signal.SIGSTOP, signal.SIGKILL):
+        for process in processes:
+            with suppress(psutil.NoSuchProcess):
+                process.send_signal(number)
+    suite.process.wait()
+    wait_until(lambda: not suite.processes(), 30)
+
+
+def read_answers(suite):
+    paths = [*sorted(suite.logs_dir.glob(f"{ANSWERS}.0*")), suite.logs_dir / ANSWERS]
+    return [line for path in paths for line in path.read_text().splitlines()]
+
+
+def assert_each_has_one_line(suite, accepted, *other_apis):
+    """Wait until no API keeps a check, and compare the clients' ids with the ledger, the files and the panel."""
+    url = suite.board().store
+    wait_until(lambda: not any(read_saved_ids(api.var_dir, url) for api in (suite, *other_apis)), 120, step=0.2)
+    wait_until(lambda: suite.outbox_size() == 0, 120)
+
+    trails = read_ledger_trails(suite.logs_dir, accepted)
+    answered = {
+        check_id for check_id, trail in trails.items() if trail.status in (Status.AVAILABLE, Status.UNAVAILABLE)
+    }
+    assert set(accepted) - answered == set()
+    verified = suite.run("verify", "--format", "json")
+    report = json.loads(verified.stdout)
+    assert (verified.returncode, report["in_flight"]) == (Exit.MET, 0), report
+    assert len(read_answers(suite)) == report["checks"]
+
+    totals = {name: int(count) for name, count in suite.store().hgetall(store.TOTALS).items()}
+    ended = totals.get("available", 0) + totals.get("unavailable", 0)
+    assert totals.get("accepted", 0) == ended <= report["checks"]
+    return ended
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 8))])
+def test_power_cuts_under_load_lose_and_repeat_nothing(launch_suite, tmp_path, seed):
+    draw = random.Random(seed)
+    disk = Disk(tmp_path)
+    folders = {"VAR_DIR": str(disk.path / "var"), "LOGS_DIR": str(disk.path)}
+    variables = {**disk.environment, **folders, **QUICK, "LOGS_MAX_SIZE": "100kB"}
+    survivors = [
+        lambda path: False,
+        lambda path: path.name in (LOGS, ANSWERS),  # lines that the ledger does not know
+        lambda path: draw.random() < 0.5,
+    ]
+    accepted = []
+    for keeps_unsynced in survivors:
+        suite = launch_suite(**variables).wait_ready(timeout=120)
+        with loading(suite) as new_ids:
+            wait_for_more(new_ids, draw.randint(20, 400))
+            kill_at_once(suite)
+        accepted += new_ids
+        disk.roll_back(keeps_unsynced)
+    assert_each_has_one_line(launch_suite(**variables).wait_ready(timeout=120), accepted)
+
+
+def test_a_power_cut_keeps_the_history_of_the_embedded_broker(launch_suite, tmp_path):
+    disk = Disk(tmp_path)
+    variables = {**disk.environment, "VAR_DIR": str(disk.path / "var"), "LOGS_DIR": str(disk.path)}
+    suite = launch_suite(**variables).wait_ready(timeout=120)
+    accepted = [ask(suite) for _ in range(40)]
+    assert_each_has_one_line(suite, accepted)
+    suite.store().set("last-write", "after the checks")
+    copies = disk.environment["POWER_CUT_COPIES"]
+    wait_until(lambda: subprocess.call(["grep", "-rqs", "--exclude=*.partial", "after the checks", copies]) == 0, 30)
+    kill_at_once(suite)
+    disk.roll_back()
+    assert assert_each_has_one_line(launch_suite(**variables).wait_ready(timeout=120), accepted) == 40
+
+
+def test_two_apis_lose_nothing_however_a_plain_redis_forgets(plain_redis, launch_suite):
+    variables = {"BROKER_URL": plain_redis.url, **QUICK}
+    suite = launch_suite(**variables)
+    second_api = launch_suite(options=["api"], **variables)
+    with loading(suite.wait_ready(), second_api.wait_ready()) as accepted:
+        # The second kill brings back the snapshot.
+        for step in (plain_redis.kill_and_start, plain_redis.client.save, plain_redis.kill_and_start):
+            wait_for_more(accepted, 150)
+            step()
+        wait_for_more(accepted, 150)
+        plain_redis.client.flushall()
+        wait_for_more(accepted, 50)
+    assert_each_has_one_line(suite, accepted, second_api)
+
+
+def test_verify_reports_what_the_store_forgot_until_the_api_starts(plain_redis, launch_suite, tmp_path):
+    variables = {"BROKER_URL": plain_redis.url, "VAR_DIR": str(tmp_path / "var"), "LOGS_DIR": str(tmp_path), **QUICK}
+    suite = launch_suite(**variables).wait_ready()
+    accepted = [ask(suite)]
+    assert_each_has_one_line(suite, accepted)
+    for name in ("platform", "logs"):
+        psutil.Process(suite.pid(name)).suspend()
+    accepted += [ask(suite) for _ in range(30)]
+    kill_at_once(suite)
+    plain_redis.kill_and_start()
+
+    verified = suite.run("verify", "--format", "json", MONITOR_ACCEPT_TIMEOUT="0.1")
+    assert (verified.returncode, json.loads(verified.stdout)["lost_checks"]) == (Exit.BROKEN, 30)
+    elsewhere = suite.run("verify", "--format", "json", VAR_DIR=str(tmp_path / "other"))
+    assert "archivo de consultas aceptadas" in json.loads(elsewhere.stdout)["notes"][-1]
+    assert_each_has_one_line(launch_suite(**variables).wait_ready(), accepted)
+
+
+def test_after_a_clean_stop_no_old_check_comes_back(plain_redis, launch_suite, tmp_path):
+    variables = {"BROKER_URL": plain_redis.url, "VAR_DIR": str(tmp_path / "var"), "LOGS_DIR": str(tmp_path), **QUICK}
+    suite = launch_suite(**variables).wait_ready()
+    with loading(suite) as accepted:
+        wait_for_more(accepted, 100)
+        assert suite.interrupt() == Exit.MET
+    assert read_saved_ids(suite.var_dir, plain_redis.url) == []
+    plain_redis.kill_and_start()
+    for name in (LOGS, ANSWERS, LEDGER):
+        (tmp_path / name).unlink()
+
+    suite = launch_suite(**variables).wait_ready()
+    assert assert_each_has_one_line(suite, [ask(suite)]) == len(read_answers(suite)) == 1
