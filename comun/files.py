@@ -91,7 +91,7 @@ def move_aside(path: Path) -> Path:
 def sync_file(file: BinaryIO) -> None:
     """Return once what was written to a file would survive a power cut. Raises OSError."""
     file.flush()
-    if sys.platform == "darwin":  # its fsync leaves the data in the drive's cache
+    if sys.platform != "win32" and hasattr(fcntl, "F_FULLFSYNC"):  # macOS's fsync leaves data in the drive's cache
         with suppress(OSError):  # a network file system may not have this
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)
             return
