@@ -29,7 +29,7 @@ from locust.runners import MasterRunner, WorkerRunner
 
 from comun import files
 from comun.clock import Clock
-from comun.config.settings import Settings
+from comun.config.settings import Settings, apply_env_files
 from comun.descriptors import raise_socket_limit
 from comun.errors import AccessDenied
 from comun.i18n import language
@@ -164,6 +164,7 @@ def prepare(**__: Any) -> None:
 @events.test_start.add_listener
 def start(environment: Environment, **__: Any) -> None:
     """Create the run folder (master or standalone process) and open the records file (any process with users)."""
+    apply_env_files()
     options = environment.parsed_options
     if not options.run_folder:
         options.run_folder = str(records.make_folder(RUNS, "locust", datetime.now().astimezone()).resolve())

@@ -21,7 +21,7 @@ environment.enter(make=True)
 
 import click
 
-from comun.config.settings import get_user_environment, isolate_environment, withhold_notify_socket
+from comun.config.settings import apply_env_files, get_user_environment, isolate_environment, withhold_notify_socket
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n import language
 from comun.i18n.language import LANGUAGES, N_, OPTION, _
@@ -92,6 +92,11 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     for name, summary in purpose.commands.items()
 }
 REPORTING_COMMANDS = ("load", "faults", "plan", "capacity", "report", "compare", "diagnose", "account")
+# These always read `.env`. Those that can also be about another system decide when they know their experiment file.
+SUITE_COMMANDS = (
+    *("up", "broker", "receptor", "verify", "report", "status", "maintenance"),
+    *("test-alert", "trail", "restart", "stop", "dead-letters"),
+)
 
 
 class Commands(localized.Group):
@@ -144,6 +149,8 @@ def main() -> None:
     from experimento.runs.exports import note_redirected_output  # noqa: PLC0415 `--help` starts faster without it
 
     ctx = click.get_current_context()
+    if ctx.invoked_subcommand in SUITE_COMMANDS:
+        apply_env_files()
     if ctx.invoked_subcommand in REPORTING_COMMANDS:
         ctx.with_resource(note_redirected_output())
 

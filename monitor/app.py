@@ -18,6 +18,10 @@ from comun import dependencies, signals
 signals.bind_server_worker_to_parent()  # the imports below may take a second
 dependencies.require()  # stops with a clear message if the installed packages are out of date
 
+from comun.config import env_files
+
+env_files.load_for_role()  # the project's `.env`, before any module that may read `os.environ`
+
 from monitor.serving.asgi import make_asgi_app, make_flask_cli_app
 from monitor.serving.shortcut import LateBound
 from monitor.wiring import beat, build_app

@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from comun.i18n.language import _, use_session_language
+from comun.installation import ROOT
 
 TEST_PACKAGES = ("hypothesis", "playwright", "pytest_timeout", "xdist")
 HAS_TEST_PACKAGES = all(map(find_spec, TEST_PACKAGES))
@@ -19,6 +20,9 @@ VARIABLES = {
     "EXPERIMENTO_COMMAND": "python -m experimento",  # in hints, wherever the interpreter is
     "BROKER_URL": "redis://127.0.0.1:1/0",  # another test may have a broker at the default URL
     "OPENBLAS_NUM_THREADS": "1",  # its idle threads spin in every process that imports numpy
+    # `env_files.SKIP_FILES`, which needs the project's packages: a developer's `.env` changes no test.
+    "EXPERIMENTO_DOTENV_DONE": str(ROOT),
+    "FLASK_SKIP_DOTENV": "1",
 }
 
 with use_session_language():

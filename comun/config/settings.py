@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from comun import secrets
-from comun.config import addresses, discovery, parsers
+from comun.config import addresses, discovery, env_files, parsers
 from comun.config.message_rules import check_messages
 from comun.config.receptor_model import TIMEOUTS, Component, Model, parse
 from comun.errors import ConfigurationError, exit_if_misconfigured
@@ -55,6 +55,19 @@ def _read_variable(variable: str, file: str, environ: Mapping[str, str]) -> str:
     if len(text.splitlines()) != 1:
         raise ConfigurationError(_("{file}={name}: debe contener una sola línea", file=file, name=name))
     return text
+
+
+def _parse_setting(variable: str, text: str, parse: Callable[[str], T], where: str) -> T:
+    """Parse a setting's text. Raises ConfigurationError, which names `where`: the variable or its `_FILE` form."""
+    try:
+        return parse(text)
+    except quantities.AmbiguousQuantity as exc:
+        raise ConfigurationError(f"{variable}: {exc}") from None
+    except ValueError as exc:
+        masked_text = secrets.MASK if _may_hold_secret(variable, text) else text
+        raise ConfigurationError(
+            _("{where}={shown}: debe ser {wanted}", where=where, shown=masked_text, wanted=exc)
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,19 +152,13 @@ class Settings:
         values: dict[str, Any] = {}
         for item in fields(cls):
             variable = item.metadata["variable"]
-            text = _read_variable(variable, item.metadata["file"], environ)
-            if text:
-                try:
-                    values[item.name] = item.metadata["parse"](text)
-                except quantities.AmbiguousQuantity as exc:
-                    raise ConfigurationError(f"{variable}: {exc}") from None
-                except ValueError as exc:
-                    masked_text = secrets.MASK if may_hold_secret(variable, text) else text
-                    where = variable if _is_set(variable, environ) else item.metadata["file"]
-                    raise ConfigurationError(
-                        _("{where}={shown}: debe ser {wanted}", where=where, shown=masked_text, wanted=exc)
-                    ) from None
-        settings = cls(**values).checked()
+            file = item.metadata["file"]
+            with env_files.name_origin(file, variable):
+                if text := _read_variable(variable, file, environ):
+                    where = variable if _is_set(variable, environ) else file
+                    values[item.name] = _parse_setting(variable, text, item.metadata["parse"], where)
+        with env_files.name_origin("MONITOR_HOST"):
+            settings = cls(**values).checked()
         secrets.register(settings.monitor_token, *settings.receptor_headers.values())
         secrets.register(*secrets.list_url_secrets(settings.receptor_model))
         for url in (settings.alert_webhook, settings.traces_url, settings.alert_ping_url):
@@ -173,6 +180,7 @@ class Settings:
     @classmethod
     def load_or_exit(cls) -> "Settings":
         """Load the settings and join a running suite, if any. Exit with a message if a setting is invalid."""
+        env_files.load_for_role()
         with exit_if_misconfigured():
             settings = cls.load().with_running_broker()
             settings.store  # noqa: B018 raises if there is none
@@ -216,7 +224,7 @@ class Settings:
         return variables
 
 
-def may_hold_secret(variable: str, text: str) -> bool:
+def _may_hold_secret(variable: str, text: str) -> bool:
     """Return whether a setting's text, which may be invalid, must not be shown."""
     has_secret_name = any(word in variable for word in ("TOKEN", "URL", "WEBHOOK", "HEADER", "COMMAND"))
     return has_secret_name or "@" in text or "://" in text
@@ -255,6 +263,18 @@ def isolate_environment(environ: MutableMapping[str, str] = os.environ) -> None:
     environ["no_proxy"] = environ["NO_PROXY"] = ",".join(direct)
 
 
+def apply_env_files() -> None:
+    """Load `.env` and `.flaskenv` for a command about the suite, and isolate the result. Raises ConfigurationError."""
+    os.environ.update(_removed_variables)  # they win over the files too
+    if os.environ.get("no_proxy") == ",".join(LOOPBACK):  # not the user's, so a file may set it
+        for name in ("no_proxy", "NO_PROXY"):
+            os.environ.pop(name, None)
+    try:
+        env_files.load()
+    finally:
+        isolate_environment()
+
+
 def withhold_notify_socket() -> None:
     """Remove NOTIFY_SOCKET from the environment, so that no child process reports to systemd in this one's name."""
     if "NOTIFY_SOCKET" in os.environ:
@@ -276,7 +296,8 @@ def variable(name: str, environ: Mapping[str, str] | None = None) -> str | None:
 
     Raises ConfigurationError.
     """
-    return _read_variable(name, f"{name}_FILE", get_user_environment() if environ is None else environ) or None
+    with env_files.name_origin(f"{name}_FILE", name):
+        return _read_variable(name, f"{name}_FILE", get_user_environment() if environ is None else environ) or None
 
 
 def is_configured(variable: str, environ: Mapping[str, str] = os.environ) -> bool:
@@ -290,7 +311,7 @@ def _is_set(variable: str, environ: Mapping[str, str]) -> bool:
 
 def get_bare_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return a minimal environment without secrets, for third-party programs."""
-    names = ["PATH", "HOME", "LANG"]
+    names = ["PATH", "HOME", "LANG", env_files.DONE_VARIABLE]
     if sys.platform == "win32":
         names += ["SYSTEMROOT", "SYSTEMDRIVE", "WINDIR", "COMSPEC", "PATHEXT"]  # for sockets, and to start programs
         names += ["USERPROFILE", "APPDATA", "LOCALAPPDATA", "PROGRAMDATA", "PROGRAMFILES", "TEMP", "TMP"]

@@ -77,7 +77,7 @@ RENDERERS: dict[str, Callable[[Account, TaskGraph], str]] = {  # renderers by fi
     """)
 )
 @localized.argument("folders", metavar=N_("[CARPETA]..."), nargs=-1, type=click.Path(path_type=Path))
-@system_options.experiment
+@system_options.other_system
 @localized.option(
     "--broker",
     "url",

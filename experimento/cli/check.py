@@ -7,6 +7,8 @@ from typing import Any
 
 import click
 
+from comun.config import env_files
+from comun.config.settings import apply_env_files
 from comun.errors import ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
 from comun.inputs import toml_reader
@@ -110,7 +112,10 @@ def command(
     file = file or experiment
     if nagios and liveness:
         raise click.UsageError(_("--nagios y --liveness no pueden ir juntas"))
-    if not (names or nagios or liveness or _has_targets(file)):
+    has_targets = names or nagios or liveness or _has_targets(file)
+    if has_targets or env_files.is_about_suite(file):
+        apply_env_files()
+    if not has_targets:
         from experimento.cli.check_experiment import check_experiment  # noqa: PLC0415
 
         return check_experiment(file, wait)

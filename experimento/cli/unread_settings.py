@@ -1,25 +1,24 @@
-"""Warn of settings that do not reach the suite, which would then run another experiment than its user thinks.
+"""Say which settings come from `.env`, and warn of those that do not reach the suite.
 
-They are in a `.env` or `.flaskenv`, have a misspelt name, or are set in the terminal of the test.
+Those are in a role's folder, have a misspelt name, or are set in the terminal of the test.
 """
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import fields
 from difflib import get_close_matches
+from itertools import product
 from pathlib import Path
 
-from comun.config.settings import Settings, may_hold_secret
+from comun.config import env_files
+from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
-from comun.inputs import text_reader
+from comun.installation import IS_INSTALLED, WORK_DIR
 from comun.messages import Role
-from comun.quoting import spell_export
 from comun.text import clean
 from experimento.supervision.running import Running
-from experimento.system.file import env_file
 
-FILE_NAMES = (".env", ".flaskenv")
 _PARSERS = {item.metadata["variable"]: item.metadata["parse"] for item in fields(Settings)}
 _PARSERS |= {item.metadata["file"]: str for item in fields(Settings) if item.metadata["file"]}
 _RECEPTOR_SETTINGS = [name for name in _PARSERS if name.startswith("RECEPTOR_")]  # no other program has this prefix
@@ -39,47 +38,31 @@ def describe_settings_of_other_terminal(suite: Running, environment: Mapping[str
     suite_values = {**Settings().environment({}), **suite.receptor}
     for name in _RECEPTOR_SETTINGS:
         value = environment.get(name, "").strip()
-        if value and name in suite_values and not _is_same_value(name, value, suite_values[name]):
+        if not value or name not in suite_values or _is_same_value(name, value, suite_values[name]):
+            continue
+        if path := env_files.origins.get(name):
+            yield _("Aviso: la suite arrancó con un {name} distinto del de {file}.", name=name, file=path.name)
+        else:
             yield _("Aviso: {name} no cambia la suite desde aquí. Defínala donde la arranca.", name=name)
 
 
-def describe_unread_settings(folder: Path, environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield a warning for each such file, in `folder` or in a role's, whose settings differ from the environment's."""
-    role_folders = dict.fromkeys(role.module.partition(".")[0] for role in Role)
-    for name in (Path(role_folder, file_name) for role_folder in ("", *role_folders) for file_name in FILE_NAMES):
-        values = _read_valid_lines(folder / name)
-        if "COMPOSE_FILE" in values:  # the file is for Docker Compose
-            continue
-        exports = [
-            _format_export(variable, value)
-            for variable, value in values.items()
-            if variable in _PARSERS and not _is_same_value(variable, value, environment.get(variable, ""))
-        ]
-        if exports:
-            warning = _(
-                "Aviso: la suite no lee {file}, así que no aplica sus ajustes. Para aplicarlos, deténgala, escriba "
-                "esto en esta terminal y arránquela de nuevo:",
-                file=name.as_posix(),
-            )
-            yield "\n  ".join([warning, *exports])
-
-
-def _read_valid_lines(path: Path) -> dict[str, str]:
-    """Return a file's variables. Other tools own its syntax, so a line that we cannot read hides no other."""
-    try:
-        if not path.is_file():  # `.env` may be a virtual environment, or a password manager's pipe
-            return {}
-        with path.open("rb") as stream:
-            content = text_reader.read_bounded(stream, path, text_reader.DOCUMENT_LIMIT)
-        # PowerShell 5 appends UTF-16 to any file. Without its mark and its null bytes, that reads as Windows-1252.
-        text = text_reader.decode(content[text_reader.detect_encoding(content)[1] :].replace(b"\0", b""))
-    except (OSError, ConfigurationError):
-        return {}
-    values: dict[str, str] = {}
-    for line in text.splitlines():
+def describe_env_files(folder: Path = WORK_DIR) -> Iterator[str]:
+    """Yield the names that this process took from each file or left to Compose, and warn of a role's own file."""
+    for path in (folder / name for name in env_files.FILE_NAMES):
+        if names := _join_names(env_files.origins, path):
+            yield _("Tomado de {file}: {names}.", file=path.name, names=names)
+        if names := _join_names(env_files.left_to_compose, path):
+            yield _("No se toma de {file}, por ser para los contenedores: {names}.", file=path.name, names=names)
+    role_folders = () if IS_INSTALLED else sorted({role.module.partition(".")[0] for role in Role})
+    for role_folder, name in product(role_folders, env_files.FILE_NAMES):
         with suppress(ConfigurationError):
-            values |= env_file.parse(line, path, allows_any_value=True)
-    return values
+            variables = env_files.read_variables(folder / role_folder / name)
+            if not all(variable.startswith("FLASK_") for variable in variables):
+                yield _("Aviso: {file} no se aplica. Muévalo a la raíz del proyecto.", file=f"{role_folder}/{name}")
+
+
+def _join_names(origins: Mapping[str, Path], path: Path) -> str:
+    return ", ".join(clean(name) for name, origin in origins.items() if origin == path)
 
 
 def _is_same_value(variable: str, first: str, second: str) -> bool:
@@ -90,8 +73,3 @@ def _is_same_value(variable: str, first: str, second: str) -> bool:
     with suppress(ValueError, ConfigurationError):
         return bool(_PARSERS[variable](first) == _PARSERS[variable](second))
     return first == second
-
-
-def _format_export(variable: str, value: str) -> str:
-    shown_value = _("<su valor>") if may_hold_secret(variable, value) else clean(value)
-    return spell_export(variable, shown_value)

@@ -29,7 +29,7 @@ from experimento.bootstrap import is_venv_moved
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Choice, Count
-from experimento.cli.unread_settings import describe_misspelt_settings, describe_unread_settings
+from experimento.cli.unread_settings import describe_env_files, describe_misspelt_settings
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
 from experimento.supervision import broker as embedded
@@ -320,7 +320,7 @@ def _finish_start(
     else:
         lines.append(_describe_ready(options.parts, seconds))
     # These come last, where they are seen.
-    lines += describe_unread_settings(WORK_DIR, get_user_environment())
+    lines += describe_env_files()
     lines += describe_misspelt_settings(get_user_environment())
     if is_venv_moved():
         lines.append(_(MOVED_VENV))

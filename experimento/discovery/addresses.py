@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 from comun.brokers.address import RABBITMQ, REDIS, BrokerAddress
 from comun.brokers.connection import connect
+from comun.config import env_files
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.secrets import MASK
@@ -16,7 +17,6 @@ from experimento.account.evidence import TaskState
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.processes.machine import LocalProcess, make_relative
 from experimento.system.evidence import sources
-from experimento.system.file import env_file
 from experimento.system.file.schema import Witness
 
 _TIMEOUT = 5.0  # seconds
@@ -31,7 +31,7 @@ def iter_settings(processes: Sequence[LocalProcess], ours: Mapping[str, str]) ->
         yield from ((word, word.partition("=")[2] or word) for word in process.words if "://" in word)
         yield from (process.environment or {}).items()
         with suppress(ConfigurationError):
-            yield from env_file.read(process.cwd / ".env").items() if process.cwd else ()
+            yield from env_files.read_variables(process.cwd / ".env").items() if process.cwd else ()
     yield from ours.items()
 
 

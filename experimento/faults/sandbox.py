@@ -49,6 +49,7 @@ _NOT_INHERITED = (
     "STORE_REPLICAS",
     "RUNS_DIR",
     "TARGETS",
+    "TARGETS_FALLBACK",
     "ALERT_PING_URL",
     "ALERT_PING_URL_FILE",
 )  # variables that a sandbox must not inherit from another suite

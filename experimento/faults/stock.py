@@ -20,6 +20,7 @@ from flask import Flask, Response, jsonify
 
 import celery_accounting
 from comun.clock import Clock
+from comun.config import env_files
 from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.installation import python_command
@@ -99,7 +100,8 @@ def main(*, late: bool) -> Exit:
     kind = _LATE if late else "early"
     specs = [build_broker_spec(broker, probes), *(_make_worker_spec(queue, kind, app) for queue in QUEUES)]
     flask = ("flask", "--app", f"{_MODULE}:create_app", "run", "--port", str(settings.monitor_port))
-    specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready))
+    environment = settings.build_role_environment() | env_files.SKIP_FILES
+    specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready, environment=environment))
     return supervise(
         specs, settings, probes, lock=lock, welcome=lambda took: build_welcome(settings, took), verbose=True
     )

@@ -12,7 +12,8 @@ import psutil
 
 from comun import store
 from comun.brokers.connection import resolve_direct_url
-from comun.config.settings import Settings, get_user_environment, variable
+from comun.config import env_files
+from comun.config.settings import Settings, apply_env_files, get_user_environment, variable
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.process_start import read_start_time
@@ -64,9 +65,12 @@ class FaultScope:
     def of(cls, configuration: Mapping[str, Any] | None) -> Self:
         """Read a document's `configuration`; the environment supplies what it lacks. Raises ConfigurationError."""
         configuration = configuration or {}
+        file = configuration.get("experiment", variable("EXPERIMENT"))
+        if env_files.is_about_suite(Path(file) if file else None):  # the user may have started `chaos run`
+            apply_env_files()
         settings = Settings.load()
         settings = replace(settings, var_dir=Path(configuration.get("var_dir") or settings.var_dir).resolve())
-        scope = cls.of_file(settings, configuration.get("experiment", variable("EXPERIMENT")))
+        scope = cls.of_file(settings, file)
         return replace(scope, recovers=float(configuration.get("recovers", 0)) or None)
 
     @classmethod

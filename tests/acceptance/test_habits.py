@@ -134,8 +134,7 @@ def test_the_terminal_shows_what_a_task_and_a_view_print_and_limits_a_flood(proj
     assert BURST <= len(shown_lines) < 10 * BURST
 
 
-def test_the_advice_for_a_module_beside_a_role_and_for_a_setting_in_dotenv_works_as_printed(project):
-    project.append(".env", "SECRET_KEY=x\nRECEPTOR_AVAILABILITY=0")
+def test_the_advice_for_a_module_beside_a_role_works_as_printed(project):
     project.append("receptor_de_callcenter/utils.py", "def double(number):\n    return 2 * number")
     project.append("receptor_de_callcenter/tasks.py", "from utils import double")
     project.start("up", "python -m experimento up")
@@ -147,13 +146,7 @@ def test_the_advice_for_a_module_beside_a_role_and_for_a_setting_in_dotenv_works
     tasks.write_text(tasks.read_text().replace("from utils import double", statement))
     assert project.run("cd receptor_de_callcenter && python -c 'import app'").returncode == 0
     project.run("python -m experimento restart callcenter")
-    project.wait_for("la suite no lee .env")
-
-    export = re.search(r"export .*", project.output())[0]
-    assert project.stop() == 0
-    project.up(f"sh -c '{export}; exec python -m experimento up'")
-    assert project.get("/status?wait=20").json()["status"] == "unavailable"
-    assert "no lee" not in project.output()
+    project.wait_for("Todo listo")
 
 
 def test_a_package_of_another_environment_is_named_with_the_command_that_installs_it_here(project):

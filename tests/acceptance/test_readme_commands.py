@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 import requests
 
+from comun.config.env_files import FILE_NAMES
 from experimento.supervision.broker import find_binary
 from tests.support.waiting import wait_until
 
@@ -50,6 +51,9 @@ def fresh_copy(_ports: None, tmp_path: Path) -> Path:
         "venv", ".venv", ".git", "var", "runs", "*.txt.block", "logs.txt*", "call_center_status*", "ledger.sqlite3*"
     )
     shutil.copytree(ROOT, copy, ignore=ignored)
+    for name in FILE_NAMES:  # a developer's
+        if (copy / name).is_file():
+            (copy / name).unlink()
     return copy
 
 

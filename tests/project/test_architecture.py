@@ -120,7 +120,8 @@ def test_the_environment_is_read_for_the_settings_the_language_and_the_shell_onl
         )
     }
     used_before_the_settings = {"comun/i18n/language.py", "comun/quoting.py"}
-    assert readers == {"comun/config/settings.py", "celery_accounting/settings.py", *used_before_the_settings}
+    settings = {"comun/config/settings.py", "comun/config/env_files.py", "celery_accounting/settings.py"}
+    assert readers == {*settings, *used_before_the_settings}
 
 
 def test_no_module_of_a_role_is_named_like_an_installed_one(modules: list[Module]) -> None:

@@ -36,6 +36,7 @@ class Project:
         self.env["PATH"] = os.pathsep.join((str(Path(sys.executable).parent), os.environ["PATH"]))
         self.env["MONITOR_PORT"] = str(self.port)
         self.env.pop("PYTHONDONTWRITEBYTECODE", None)
+        self.env.pop("FLASK_SKIP_DOTENV", None)
         self.terminals: dict[str, subprocess.Popen[bytes]] = {}
 
     def append(self, name: str, text: str) -> None:

@@ -8,7 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from comun.config.settings import Settings
+from comun.config import env_files
+from comun.config.settings import Settings, apply_env_files
 from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options import APPLICATION_HELP, DEFAULT_FILE
@@ -30,6 +31,13 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     return system
 
 
+def _read_suite_or_experiment(ctx: click.Context, param: click.Parameter, path: Path | None) -> "System | None":
+    """Also load `.env` if the command is about the suite, before an option such as `--runs` looks for its variable."""
+    if env_files.is_about_suite(path):
+        apply_env_files()
+    return _read_experiment(ctx, param, path)
+
+
 _experiment = partial(
     localized.option,
     "--experiment",
@@ -40,9 +48,9 @@ _experiment = partial(
     is_eager=True,
     callback=_read_experiment,
 )
-experiment = _experiment(
-    help=N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite.")
-)
+_EXPERIMENT_HELP = N_("Archivo que describe otro sistema (docs/es/your-own-system.md); por omisión, la propia suite.")
+experiment = _experiment(callback=_read_suite_or_experiment, help=_EXPERIMENT_HELP)
+other_system = _experiment(help=_EXPERIMENT_HELP)  # for a command that is never about the suite
 application = _experiment(default=lambda: DEFAULT_FILE if DEFAULT_FILE.is_file() else None, help=APPLICATION_HELP)
 
 

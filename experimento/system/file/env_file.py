@@ -27,21 +27,17 @@ def read(path: Path) -> dict[str, str]:
         return {}
     except OSError as exc:
         raise ConfigurationError(describe_error(exc)) from exc
-    return parse(text, path)
+    return _parse(text, path)
 
 
-def parse(text: str, path: Path, *, allows_any_value: bool = False) -> dict[str, str]:
-    """Return the variables of a file's text. Raises ConfigurationError.
-
-    With `allows_any_value`, a value such as `${HOME}` is no error, and stays as written.
-    """
+def _parse(text: str, path: Path) -> dict[str, str]:
     values = {}
     offset = 0
     while offset < len(text):
         entry = _ENTRY.match(text, offset)
         bare = re.split(r"[ \t]#", entry["bare"] or "", maxsplit=1)[0].strip() if entry else ""
         reason = _find_mistake(bare) if entry else _("se espera NOMBRE=valor")
-        if entry is None or (reason and not allows_any_value):
+        if entry is None or reason:
             line = text.count("\n", 0, offset) + 1  # the line itself may hold a secret
             location = _("{path}, línea {line}", path=path, line=line)
             raise ConfigurationError(f"{location}: {reason}")

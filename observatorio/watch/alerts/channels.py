@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import unquote, urlsplit
 
+from comun.config import env_files
 from comun.config.addresses import encode_wide_login
 from comun.config.parsers import split_urls
 from comun.config.settings import Settings, get_bare_environment
@@ -42,7 +43,8 @@ def channels(settings: Settings) -> dict[str, Deliver]:
         from observatorio.watch.alerts.services import Service  # noqa: PLC0415 Apprise takes a second and 26 MB to import
 
         for position, url in enumerate(split_urls(settings.alert_urls), 1):
-            service = Service(url, position)
+            with env_files.name_origin("ALERT_URLS_FILE", "ALERT_URLS"):
+                service = Service(url, position)
             configured[service.name] = service
     return configured
 
