@@ -1,13 +1,17 @@
 """`python -m experimento broker`: run only the embedded broker, for roles that are started by hand."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
-from comun.config.settings import Settings
+from comun.config import env_files
+from comun.config.settings import Settings, is_configured
 from comun.i18n.language import N_, _
+from comun.installation import ROOT
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Count
+from experimento.cli.unread_settings import describe_env_files
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
 from experimento.supervision import target_checks
@@ -20,7 +24,7 @@ from experimento.supervision.targets_keeper import TargetsKeeper
 
 
 @localized.command(
-    help=N_("Arranca solo el broker embebido y muestra su BROKER_URL para otras terminales. Ctrl-C lo detiene.")
+    help=N_("Arranca solo el broker embebido, para los procesos de otras terminales. Ctrl-C lo detiene.")
 )
 @localized.option(
     "--port",
@@ -37,9 +41,7 @@ def command(port: int | None, targets_file: Path | None) -> Exit:
     lock = claim_var_dir(settings)
     broker = embedded.prepare(settings.var_dir, port or settings.broker_port, fsync=settings.broker_fsync)
     probes = Probes(broker.url, build_monitor_url(settings))
-    text = describe_connection(broker)
-    if settings.targets and broker.port:  # only a process that uses the socket inherits it
-        text += "\n" + _("Defina también TARGETS={file} en cada terminal.", file=settings.targets)
+    text = "\n".join([*describe_env_files(), *describe_connection(broker, settings)])
     settings = replace(settings, broker_url=broker.url)
     return supervise(
         [build_broker_spec(broker, probes)],
@@ -53,19 +55,19 @@ def command(port: int | None, targets_file: Path | None) -> Exit:
     )
 
 
-def describe_connection(broker: embedded.Broker) -> str:
-    """Return the instructions for setting BROKER_URL in other terminals."""
-    if not broker.port:
-        return _(
-            "El broker atiende en un socket de este usuario (con --port, también en un puerto).\n"
-            "En cada una de las demás terminales, antes que nada:\n  export BROKER_URL={url}",
-            url=broker.url,
+def describe_connection(broker: embedded.Broker, settings: Settings) -> Iterator[str]:
+    """Yield how the roles reach the broker and, if it has a port, how another application does."""
+    yield _("El broker está listo. Arranque ahora los demás procesos de la suite: lo encuentran por sí solos.")
+    if settings.var_dir != (ROOT / "var").resolve() and "VAR_DIR" not in env_files.origins:
+        yield _("Lo buscan en VAR_DIR, que aquí es {var_dir}.", var_dir=settings.var_dir)
+    if is_configured("BROKER_URL"):
+        yield _("Aviso: BROKER_URL está definida. Un proceso que la tenga usará ese otro broker.")
+    if broker.port:
+        yield _(
+            "Otra aplicación puede usarlo en el puerto {port}. Solo en la terminal de esa aplicación:\n"
+            "  Linux, macOS   export BROKER_URL={tcp_url}\n"
+            "  Windows        set BROKER_URL={tcp_url}\n"
+            '  PowerShell     $env:BROKER_URL="{tcp_url}"',
+            port=broker.port,
+            tcp_url=broker.tcp_url,
         )
-    return _(
-        "El broker atiende en el puerto {port}. En cada una de las demás terminales, antes que nada:\n"
-        "  Linux, macOS   export BROKER_URL={tcp_url}\n"
-        "  Windows        set BROKER_URL={tcp_url}\n"
-        '  PowerShell     $env:BROKER_URL="{tcp_url}"',
-        port=broker.port,
-        tcp_url=broker.tcp_url,
-    )

@@ -364,28 +364,26 @@ def kill_and_wait(suite: Suite, name: str) -> None:
 
 
 @pytest.mark.parametrize("with_port", [False, True], ids=["socket", "port"])
-def test_the_broker_alone_says_what_to_type_in_the_other_terminals(tmp_path: Path, with_port: bool) -> None:
+def test_a_role_finds_the_broker_alone_without_a_variable(tmp_path: Path, with_port: bool) -> None:
     port = free_port()
     console = tmp_path / "console.txt"
+    environment = os.environ | {"VAR_DIR": str(tmp_path / "my var"), "LOGS_DIR": str(tmp_path), "BROKER_URL": ""}
     with console.open("wb") as output:
         process = forks.Fork(
             [sys.executable, "-m", "experimento", "broker", *(["--port", str(port)] if with_port else [])],
-            env=os.environ | {"VAR_DIR": str(tmp_path / "my var"), "LOGS_DIR": str(tmp_path)},
+            env=environment,
             cwd=ROOT,
             stdout=output,
         )
     try:
-        wait_until(lambda: "export BROKER_URL=" in console.read_text(), timeout=20)
-        (typed,) = re.findall("export BROKER_URL=(.*)", console.read_text())
-        terminal = (
-            f"'{sys.executable}' -c 'from comun.config.settings import Settings; print(Settings.load().broker_url)'"
-        )
-        url = subprocess.check_output(
-            ["sh", "-c", f"export BROKER_URL={typed}; {terminal}"], cwd=ROOT, text=True
-        ).strip()
+        wait_until(lambda: "por sí solos" in console.read_text(), timeout=20)
+        role = "from comun.config.settings import Settings; print(Settings.load_or_exit().broker_url)"
+        url = subprocess.check_output([sys.executable, "-c", role], env=environment, cwd=ROOT, text=True).strip()
+        assert url.startswith("unix://")
         assert store.connect(url).ping()
-        assert (f"set BROKER_URL={url}\n" in console.read_text()) is with_port
-        assert url.endswith(f"@127.0.0.1:{port}/0") is with_port
+        for_applications = re.findall("export BROKER_URL=(.*)", console.read_text())
+        assert [url.partition("@")[2] for url in for_applications] == [f"127.0.0.1:{port}/0"] * with_port
+        assert all(store.connect(url).ping() for url in for_applications)
     finally:
         process.send_signal(signal.SIGINT)
     assert process.wait(20) == Exit.MET

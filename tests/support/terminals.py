@@ -1,7 +1,6 @@
 """The README's six terminals: each process of the suite, started by hand."""
 
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -67,8 +66,7 @@ class Terminals:
         With the default pool the workers start in their own folders, as in the README's commands for macOS.
         """
         self.type("broker", "experimento", "broker")
-        wait_until(lambda: "export BROKER_URL=" in self.output("broker"), timeout=30)
-        (self.env["BROKER_URL"],) = re.findall("export BROKER_URL=(.*)", self.output("broker"))
+        wait_until(lambda: "por sí solos" in self.output("broker"), timeout=30)
         for queue in apps:
             folder, app = IN_FOLDERS[queue] if pool == "prefork" else (ROOT, APPS[queue])
             options = ("--loglevel=info", f"--pool={pool}", "--concurrency=2" if pool == "threads" else "-c1")
