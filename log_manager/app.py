@@ -9,6 +9,10 @@ from comun import dependencies
 
 dependencies.require()
 
+from comun.config import env_files
+
+env_files.load_for_role()  # before any module that may read `os.environ`
+
 from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
