@@ -9,6 +9,8 @@ from typing import Any
 import psutil
 
 from comun import store
+from comun.config import env_files
+from comun.config.settings import variable
 from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.files import read_signature
@@ -55,11 +57,12 @@ def find_logs_dirs(suite: Running) -> list[Path]:
     if Role.LOGS.id in suite.processes:
         return [suite.logs_dir]
     folders = set()
+    from_file = (variable("LOGS_DIR") or "") if "LOGS_DIR" in env_files.origins else ""  # no process shows it
     for beat in _read_beats(suite):
         if beat["role"] == Role.LOGS.id and beat["host"] == socket.gethostname():
             with suppress(psutil.Error, OSError):
                 process = psutil.Process(beat["pid"])
-                folder = Path(process.cwd(), process.environ().get("LOGS_DIR", ""))
+                folder = Path(process.cwd(), process.environ().get("LOGS_DIR", from_file))
                 if (folder / CLAIM).exists():
                     folders.add(folder.resolve())
     return sorted(folders) or [suite.logs_dir]
