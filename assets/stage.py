@@ -15,6 +15,7 @@ from pathlib import Path
 
 import requests
 
+from comun.config.env_files import SKIP_FILES
 from comun.i18n.language import COMMAND_VARIABLE
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -91,6 +92,7 @@ def suite(folder: Path, **variables: str) -> Iterator[Suite]:
     port = free_port()
     logs = folder / "logs"
     env = {**os.environ, "VAR_DIR": str(folder / "var"), "LOGS_DIR": str(logs), "COLUMNS": "112", **variables}
+    env |= SKIP_FILES
     env[COMMAND_VARIABLE] = "python -m experimento"  # keeps the interpreter's path out of the pictures
     terminal = Terminal([sys.executable, "-m", "experimento", "up", "--verbose", "--port", str(port)], env, ROOT)
     try:

@@ -16,6 +16,7 @@ from typing import Self
 
 import psutil
 
+from comun.config.env_files import SKIP_FILES
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.installation import ROOT
@@ -69,7 +70,7 @@ class Stand:
         settings = {item.metadata["variable"] for item in fields(Settings)}
         mine = {name: value for name, value in os.environ.items() if name not in settings}
         # killed processes leave temp files
-        return {**mine, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}
+        return {**mine, **SKIP_FILES, "PYTHONPATH": str(ROOT), "TMPDIR": str(self.directory), **more}
 
     def python(self, name: str, *args: str, env: Mapping[str, str] | None = None) -> None:
         """Start a Python module (`args` as after `python -m`) with this interpreter."""
