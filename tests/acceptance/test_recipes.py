@@ -12,6 +12,7 @@ import psutil
 import pytest
 import requests
 
+from comun.config.env_files import SKIP_FILES
 from comun.installation import ROOT
 from experimento.exits import Exit
 from experimento.supervision.running import read_supervised
@@ -33,7 +34,7 @@ class Host:
         self.world = world
         self.file = folder / "targets.toml"
         self.port = free_port()
-        self._env = {"PATH": os.defpath, "PYTHONPATH": str(ROOT), "VAR_DIR": str(folder / "var")}
+        self._env = {"PATH": os.defpath, "PYTHONPATH": str(ROOT), "VAR_DIR": str(folder / "var"), **SKIP_FILES}
         self._env["MONITOR_PORT"] = str(free_port())  # `status` would ask another test's API at the default port
 
     def _adapt(self, command):

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from comun.config.env_files import SKIP_FILES
 from comun.installation import ROOT
 from tests.support import shared
 from tests.support.waiting import missing
@@ -22,6 +23,7 @@ def user_environment(**variables):
     kept = {name: value for name, value in os.environ.items() if not name.startswith(_OURS)}
     path = [folder for folder in kept["PATH"].split(os.pathsep) if Path(folder) != UV.parent]
     kept["UV_BUILD_CONSTRAINT"] = (LOCKS / "build.txt").as_uri()  # uv would split a path at its spaces
+    kept |= SKIP_FILES
     return kept | {"PATH": os.pathsep.join(path)} | {name: str(value) for name, value in variables.items()}
 
 

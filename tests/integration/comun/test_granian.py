@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from comun.config.env_files import SKIP_FILES
 from comun.installation import ROOT
 from tests.support.waiting import is_gone, wait_until
 
@@ -30,7 +31,7 @@ def parent(directory: Path, then: str) -> subprocess.Popen[str]:
     """Start a server whose process does something once it has the application."""
     argv = [sys.executable, "-c", PARENT.format(then=then)]
     env = {"LOGS_DIR": str(directory), "VAR_DIR": str(directory), "BROKER_URL": os.environ["BROKER_URL"]}
-    return subprocess.Popen(argv, cwd=ROOT, env=env, stdout=subprocess.PIPE, text=True)
+    return subprocess.Popen(argv, cwd=ROOT, env=env | SKIP_FILES, stdout=subprocess.PIPE, text=True)
 
 
 def test_a_process_that_does_not_serve_yet_ends_when_it_is_told_to(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
+from comun.config.env_files import SKIP_FILES
 from comun.config.settings import Settings
 from comun.installation import ROOT
 from experimento.supervision import forkserver as module
@@ -247,7 +248,7 @@ def test_a_new_process_has_every_package_from_the_nursery(tmp_path: Path) -> Non
     loads = [module for spec in SUITE for module in spec.loads]
     applications = [spec.argv[3].partition(":")[0].removesuffix(".celery") for spec in SUITE]
     code = LACKING.format(loads=loads, applications=applications)
-    env = {"LOGS_DIR": str(tmp_path), "VAR_DIR": str(tmp_path)}
+    env = {"LOGS_DIR": str(tmp_path), "VAR_DIR": str(tmp_path), **SKIP_FILES}
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=env, capture_output=True, text=True, check=True)
     lacking = {name: set(packages) - OWN for name, packages in map(json.loads, done.stdout.splitlines())}
     assert lacking == {name: set() for name in applications}, done.stderr

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from comun.config.env_files import SKIP_FILES
 from comun.installation import ROOT
 from experimento.exits import Exit
 
@@ -22,7 +23,7 @@ def run_and_list_libraries(command: str, folder: Path, **variables: str) -> tupl
     """Return the exit code of `python COMMAND` and its heavy libraries. A fork would have them all preloaded."""
     argv = [sys.executable, "-X", "importtime", *command.split()]
     environment = {"VAR_DIR": str(folder), "LOGS_DIR": str(folder), "RUNS_DIR": str(folder), **variables}
-    done = subprocess.run(argv, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
+    done = subprocess.run(argv, cwd=ROOT, env=environment | SKIP_FILES, capture_output=True, text=True, check=False)
     modules = {line.rpartition("|")[2].strip() for line in done.stderr.splitlines()}
     return done.returncode, modules & HEAVY
 
