@@ -103,6 +103,17 @@ class AvailabilityTest:
         print()  # noqa: T201
         return self._done.attack.records
 
+    @property
+    def is_refuted(self) -> bool:
+        """Whether the verdict is "not met", or checks were lost. The seventh line must not say "cumple" then."""
+        from experimento.judgement.accounting import count_unallowed  # noqa: PLC0415 as above
+        from experimento.stats.verdict import Verdict  # noqa: PLC0415
+
+        summary = self._done.summary
+        accounting = summary["accounting"]
+        has_losses = accounting is not None and count_unallowed(accounting, "lost") > 0
+        return summary["verdict"] == Verdict.NOT_MET or has_losses
+
     def print_verdict(self) -> Exit:
         """Print the verdict with its interval, the report's path and the next command. Return the exit code."""
         from experimento.comparison.suggestion import suggest_comparison  # noqa: PLC0415
@@ -133,17 +144,10 @@ class AvailabilityTest:
         """Say why the seventh line and the verdict contradict each other; "" if they do not."""
         records = self._done.attack.records
         accepted = sum(record.outcome is RequestOutcome.ACCEPTED for record in records)
-        is_line_met = 100 * accepted / len(records) >= self.limit
+        is_line_met = 100 * accepted / len(records) >= self.limit and not self.is_refuted
         requirements = self._done.summary["requirements"]
         if is_line_met and self._done.exit is Exit.BROKEN:
             return _("Esa línea solo cuenta las peticiones aceptadas, pero {why}.", why=_(_MEANINGS[Exit.BROKEN]))
-        if is_line_met and self._done.exit is Exit.NOT_MET:
-            unmet = ", ".join(item["text"] for item in requirements if item["refutes"])
-            return _(
-                "Esa línea solo cuenta las peticiones aceptadas. El veredicto mira también su respuesta y su duración, "
-                "y no se cumple: {requirements}",
-                requirements=unmet,
-            )
         if not is_line_met and self._done.exit is Exit.MET:
             return _(
                 "Esa línea exige que se acepte el {limit} de las peticiones. El veredicto solo juzga: {requirements}",

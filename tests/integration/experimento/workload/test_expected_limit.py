@@ -60,7 +60,7 @@ def test_the_seventh_line_and_the_verdict_share_the_limit(
 @pytest.mark.parametrize(
     ("expected", "requirement", "code", "next_line"),
     [
-        (20, "failed==0", Exit.NOT_MET, "Esa línea solo cuenta las peticiones aceptadas.*: failed==0"),
+        (20, "failed==0", Exit.NOT_MET, ""),  # the percentage is enough, but the line follows the verdict
         (99, "failed<=10", Exit.MET, "Esa línea exige que se acepte el 99.%.*: failed<=10"),
         (99, "failed==0", Exit.NOT_MET, ""),  # they agree
     ],
@@ -69,7 +69,7 @@ def test_the_next_line_says_why_the_seventh_disagrees_with_the_verdict(
     run_test, capsys, *, expected, requirement, code, next_line
 ):
     assert run_test(expected, "--require", requirement) == code
-    assert re.search(f"disponibilidad esperada\n{next_line}\n", capsys.readouterr().out)
+    assert re.search(f"no cumple con la disponibilidad esperada\n{next_line}\n", capsys.readouterr().out)
 
 
 @pytest.mark.parametrize("expected", [100, 0.999, -1, (99, 9), "99", None, float("nan")])
