@@ -25,7 +25,7 @@ def run_test(test: AvailabilityTest) -> Exit:
     # Each request leaves one record, with its HTTP status and its duration.
     records = test.send_requests(EXPECTED, format_request_line)
     if records:
-        print("\n".join(closing_lines(test.threads, test.requests, records, test.limit)))
+        print("\n".join(closing_lines(test.threads, test.requests, records, test.limit, is_refuted=test.is_refuted)))
     # A good percentage can be luck. The verdict also asks whether there were enough requests, and none was lost.
     return test.print_verdict()
 
@@ -34,7 +34,9 @@ def format_request_line(number: int, http_status: int | str, seconds: float) -> 
     return f"Petición {number}: {http_status}, {seconds:.3f}"
 
 
-def closing_lines(threads: int, requests: int, made: list[Record], limit: float | None = None) -> list[str]:
+def closing_lines(
+    threads: int, requests: int, made: list[Record], limit: float | None = None, *, is_refuted: bool = False
+) -> list[str]:
     """Return the seven lines of the summary. A request succeeds if the monitor accepts it, whatever the answer is."""
     limit = limit or EXPECTED
     successes = sum(record.outcome is RequestOutcome.ACCEPTED for record in made)
@@ -42,6 +44,8 @@ def closing_lines(threads: int, requests: int, made: list[Record], limit: float 
     shown = round(percentage, 2)
     if any(percentage < bound <= shown for bound in (limit, 100)):  # 98.996 must not look like 99.0
         shown = round(shown - 0.01, 2)
+    # Accepting a check is not enough: the test is refuted if the verdict is "No cumple", or if checks were lost.
+    is_met = percentage >= limit and not is_refuted
     return [
         f"El número de hilos fue: {threads}",
         f"El número de peticiones por hilo fue de: {requests}",
@@ -49,7 +53,7 @@ def closing_lines(threads: int, requests: int, made: list[Record], limit: float 
         f"Número de peticiones con éxito: {successes}",
         f"Número de peticiones fallidas: {len(made) - successes}",
         f"Porcentaje de disponibilidad: {shown}%",
-        f"El sistema {'cumple' if percentage >= limit else 'no cumple'} con la disponibilidad esperada",
+        f"El sistema {'cumple' if is_met else 'no cumple'} con la disponibilidad esperada",
     ]
 
 
