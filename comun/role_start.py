@@ -1,6 +1,7 @@
 """Make a role's process behave as its user expects: `print` shows at once, and Run in an editor says what to type."""
 
 import ast
+import importlib
 import io
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from comun.i18n.language import _, use_session_language
 from comun.installation import ROOT, spell_script
 from comun.messages import Role
 
+_ROLE_PACKAGES = frozenset(role.module.partition(".")[0] for role in Role)
 _STARTING_METHODS = ("run", "start", "worker_main")  # of a Flask or a Celery application
 
 
@@ -17,6 +19,36 @@ def flush_printed_lines() -> None:
     """Write each printed line at once. Under `up`, stdout is a pipe, for which Python would gather 8 kB."""
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(line_buffering=True)
+
+
+def qualify_module_name(name: str) -> str:
+    """Return the name that a loaded module has from the project's root.
+
+    In a role's folder, `celery -A app.celery` imports `monitor/app.py` as `app`, and Flask as `monitor.app`.
+    """
+    file = getattr(sys.modules.get(name), "__file__", None)
+    if not file:
+        return name
+    path = Path(file).resolve().with_suffix("")
+    if path.name == "__init__":
+        path = path.parent
+    for package in _ROLE_PACKAGES:
+        if name in ("__main__", "__mp_main__") and path.parent == ROOT / package:
+            return f"{package}.{path.name}"
+        if path == ROOT.joinpath(package, *name.split(".")):
+            return f"{package}.{name}"
+    return name
+
+
+def share_launcher() -> None:
+    """Give a launcher that is being imported as `app` its full name too, so that it runs only once.
+
+    Otherwise a module beside it, with `from log_manager.app import celery`, would make a second application.
+    """
+    full_name = qualify_module_name("app")
+    if full_name != "app" and full_name not in sys.modules:
+        sys.modules[full_name] = sys.modules["app"]
+        vars(importlib.import_module(full_name.removesuffix(".app")))["app"] = sys.modules["app"]
 
 
 def explain_direct_run(role: Role, port: int) -> None:

@@ -65,6 +65,7 @@ class Bus:
     def __init__(self, settings: Settings, role: Role, *, clock: Clock | None = None) -> None:
         """Create the role's Celery application and make it the default."""
         role_start.flush_printed_lines()
+        role_start.share_launcher()
         role_start.explain_direct_run(role, settings.monitor_port)
         self.celery = SuiteCelery(settings, role.id)
         self.celery.set_default()  # for `shared_task` and signatures, in every thread

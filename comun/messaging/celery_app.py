@@ -34,6 +34,7 @@ from comun.messaging.code_watch import describe_exception
 from comun.messaging.dead_letters import DeadLetters
 from comun.messaging.envelope import REFUSED
 from comun.messaging.interface import ENTRY, Queues
+from comun.role_start import qualify_module_name
 from comun.store import entries
 from comun.store import requirements as store_requirements
 from comun.store.retry import Loop, retry_with_backoff
@@ -155,7 +156,7 @@ class SuiteCelery(Celery):
         """`name` is also the default queue. Does not connect. Exits if Celery or kombu is not of SERIES."""
         for library in (celery, kombu):
             if not library.__version__.startswith(SERIES):
-                text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.txt")
+                text = _("Hace falta {name} {series}x y hay {found}. Se arregla con: pip install -r requirements.lock")
                 raise SystemExit(text.format(name=library.__name__, series=SERIES, found=library.__version__))
         isolate_environment()
         install_record_factory()
@@ -172,6 +173,13 @@ class SuiteCelery(Celery):
     def store_url(self) -> str:
         """The store's URL in Celery's syntax, for use as `result_backend`."""
         return self.settings.store.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
+
+    def gen_task_name(self, name: str, module: str) -> str:
+        """Name a task that has no `name=`, alike in every process, whichever folder that was started in."""
+        full_name = qualify_module_name(module)
+        if full_name != module:
+            return f"{full_name}.{name}"
+        return str(super().gen_task_name(name, module))
 
     def has_user_tasks(self) -> bool:
         """Tell whether any task is registered besides the suite's and Celery's own."""
@@ -195,8 +203,8 @@ class SuiteCelery(Celery):
     def __reduce__(self) -> tuple[Any, ...]:
         """Pickle by reference, like a function: a spawned pool child imports the launcher, and so has every task."""
         references = [
-            (module_name, name)
-            for module_name, module in tuple(sys.modules.items())
+            (module.__name__, name)  # not its key: a launcher may have two, and must be imported by one
+            for module in tuple(sys.modules.values())
             for name, value in tuple(getattr(module, "__dict__", {}).items())
             if value is self
         ]
