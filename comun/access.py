@@ -34,6 +34,14 @@ _SERVE_FRONT_END = N_(
 _KEEP_HOST = N_("Un proxy debe conservar la cabecera Host, y ese nombre debe estar en MONITOR_HOSTS.")
 
 
+class UnconfirmedClick(Forbidden):
+    """Raised when another site has sent a whole tab to `/status`, and the browser does not say that a person did."""
+
+
+class FrontEndPreflight(Forbidden):
+    """Raised when a listed front end's CORS preflight is not admitted as a request. It may still get its headers."""
+
+
 def make_guard(
     *,
     token: str,
@@ -54,6 +62,8 @@ def make_guard(
     `sites` are the hosts, besides a request's own, whose pages may ask for checks and call for a job. They
     default to `hosts`. If the browser marks a request as cross-site, only `GET /status` is open: to those pages, and
     to a person's click on any page.
+
+    `middleware.protect` treats two of the errors more gently: UnconfirmedClick and FrontEndPreflight.
     """
     given_names = {host.lower() for host in hosts}
     names = {"localhost", *given_names}
@@ -69,6 +79,14 @@ def make_guard(
         host = environ.get("HTTP_HOST", "")
         if len(host) > LONGEST_HOST or not is_ours(host):
             return Forbidden(_("El monitor no atiende con ese nombre; los suyos se añaden en MONITOR_HOSTS."))
+        error = check_route(environ)
+        if not error or not _is_preflight_from(own_sites, environ):
+            return error
+        if token:  # a preflight never carries it
+            return FrontEndPreflight(error.description)
+        return check_access(environ) or FrontEndPreflight(error.description)
+
+    def check_route(environ: Environ) -> HTTPException | None:
         route = environ["PATH_INFO"].lstrip("/")
         cross_site_refusal = _get_cross_site_refusal(route, environ.get("REQUEST_METHOD", ""))
         if cross_site_refusal and is_unsolicited(environ):
@@ -76,7 +94,7 @@ def make_guard(
             is_wanted = may_be_wanted and (_is_click(environ) or _get_page_host(environ) in own_sites)
             if not is_wanted:
                 remedy = f" {_advise_own_site(environ)}" if may_be_wanted else ""
-                return Forbidden(_(cross_site_refusal) + remedy)
+                return refuse_other_site(route, environ, _(cross_site_refusal) + remedy)
         if route.startswith("heartbeat/") and heartbeat_tokens is not None:
             # WSGI gives the path's UTF-8 bytes as Latin-1 text.
             path = route.partition("/")[2].encode("latin-1", "replace").decode(errors="replace")
@@ -85,8 +103,13 @@ def make_guard(
                 return _check_target_token(target_token, environ, path_token)
         if cross_site_refusal and _names_foreign_page(environ, own_sites):
             remedy = _KEEP_HOST if cross_site_refusal == _ONLY_FROM_PANEL else _ADD_OWN_SITE
-            return Forbidden(f"{_(cross_site_refusal)} {_(remedy)}")
+            return refuse_other_site(route, environ, f"{_(cross_site_refusal)} {_(remedy)}")
         return check_access(environ)
+
+    def refuse_other_site(route: str, environ: Environ, message: str) -> HTTPException:
+        if _is_check(route, environ) and _is_tab_navigation(environ) and not _is_prefetch_or_websocket(environ):
+            return check_access(environ) or UnconfirmedClick(message)
+        return Forbidden(message)
 
     def check_access(environ: Environ) -> HTTPException | None:
         if token:
@@ -223,12 +246,20 @@ def _is_prefetch_or_websocket(environ: Environ) -> bool:
 
 
 def _is_click(environ: Environ) -> bool:
-    """Return whether a person has navigated a whole tab to the URL. A click can also load a frame."""
-    return (
-        environ.get("HTTP_SEC_FETCH_USER") == "?1"
-        and environ.get("HTTP_SEC_FETCH_MODE") == "navigate"
-        and environ.get("HTTP_SEC_FETCH_DEST") == "document"
-    )
+    """Return whether the browser says that a person has navigated a whole tab to the URL. Safari never says so."""
+    return environ.get("HTTP_SEC_FETCH_USER") == "?1" and _is_tab_navigation(environ)
+
+
+def _is_tab_navigation(environ: Environ) -> bool:
+    """Return whether the request loads a whole tab. Without fetch metadata, a frame cannot be told from one."""
+    if "HTTP_SEC_FETCH_SITE" not in environ:
+        return bool(environ.get("HTTP_ACCEPT", "").startswith("text/html"))
+    return environ.get("HTTP_SEC_FETCH_MODE") == "navigate" and environ.get("HTTP_SEC_FETCH_DEST") == "document"
+
+
+def _is_preflight_from(sites: Container[str], environ: Environ) -> bool:
+    is_preflight = environ.get("REQUEST_METHOD") == "OPTIONS" and "HTTP_ACCESS_CONTROL_REQUEST_METHOD" in environ
+    return is_preflight and _parse_host(environ.get("HTTP_ORIGIN", "")) in sites
 
 
 def _get_page_host(environ: Environ) -> str | None:

@@ -6,10 +6,13 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import nullcontext
 from typing import Any
+from urllib.parse import quote
 from weakref import WeakKeyDictionary
 
 import orjson
-from flask import Flask, Response, current_app, has_request_context, request
+from flask import Flask, Response, after_this_request, current_app, has_request_context, request
+from markupsafe import Markup
+from werkzeug.datastructures import LanguageAccept
 from werkzeug.exceptions import (
     BadRequest,
     HTTPException,
@@ -18,7 +21,7 @@ from werkzeug.exceptions import (
 )
 from werkzeug.wrappers import Request
 
-from comun.access import Environ, Guard, make_guard
+from comun.access import Environ, FrontEndPreflight, Guard, UnconfirmedClick, make_guard
 from comun.errors import AcceptanceUncertain, SuiteError
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.messages import Hop
@@ -66,6 +69,20 @@ _DETAILS = {
     405: N_("Esa dirección no admite ese método."),
 }  # these replace Werkzeug's English descriptions
 _UNEXPECTED = N_("Error inesperado; consta en el registro del servidor.")
+# The link is relative, so it keeps the prefix of a reverse proxy.
+_LINK_PAGE = Markup("""<!doctype html>
+<html lang="{language}">
+<meta charset="utf-8">
+<meta name="viewport" content="width=device-width, initial-scale=1">
+<meta name="color-scheme" content="light dark">
+<title>{title}</title>
+<main>
+<h1>{title}</h1>
+<p>{explanation}</p>
+<p><a href="status{query}">{action}</a></p>
+</main>
+</html>
+""")
 
 
 class EnvironHook:
@@ -102,12 +119,52 @@ def protect(
     """
     find_refusal = refusal or make_guard(token=token, allow_public=allow_public)
 
-    def refuse(environ: Environ) -> None:
-        if error := find_refusal(environ):
-            raise error
+    def refuse(environ: Environ) -> Response | None:
+        error = find_refusal(environ)
+        if error is None:
+            return None
+        if isinstance(error, UnconfirmedClick):
+            return _build_link_page(environ)
+        if isinstance(error, FrontEndPreflight):
+            return _admit_preflight()
+        raise error
 
     app.before_request_funcs.setdefault(None, []).insert(0, EnvironHook(refuse))
     app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
+
+
+def _build_link_page(environ: Environ) -> Response:
+    """Return a page whose link repeats the request. That one comes from our own origin, so it makes the check."""
+    language = _match_language(Request(environ))
+    query = quote(environ.get("QUERY_STRING", ""), safe="%&=+", encoding="latin-1")
+    with use_language(language):
+        page = _LINK_PAGE.format(
+            language=language,
+            title=_("Consultar el estado del call center"),
+            explanation=_("Llegó aquí desde otro sitio, así que todavía no se ha hecho ninguna consulta."),
+            query=f"?{query}" if query else "",
+            action=_("Hacer la consulta"),
+        )
+    return Response(page, headers=[*NO_STORE, ("Content-Language", language), ("Vary", "Accept-Language")])
+
+
+def _admit_preflight() -> Response | None:
+    """Let a preflight go on to the hooks that add CORS headers. It has no token, so it gets no body, and runs no view.
+
+    Returns None to let Flask dispatch it.
+    """
+
+    @after_this_request
+    def drop_body(response: Response) -> Response:
+        response.set_data(b"")
+        return response
+
+    is_answered_by_flask = getattr(request.url_rule, "provide_automatic_options", False)
+    view = current_app.view_functions.get(request.endpoint or "")
+    is_answered_by_decorator = "OPTIONS" in getattr(view, "required_methods", ())  # as by flask-cors's `cross_origin`
+    if is_answered_by_flask or is_answered_by_decorator:
+        return None
+    return current_app.make_default_options_response()
 
 
 def wrap_wsgi(
@@ -270,4 +327,10 @@ def choose_language(environ: dict[str, Any]) -> str | None:
     requested = incoming.args.get("lang") if path in PAGES else None
     if requested in LANGUAGES:
         return requested
-    return incoming.accept_languages.best_match(LANGUAGES, LANGUAGES[0])
+    return _match_language(incoming)
+
+
+def _match_language(incoming: Request) -> str:
+    """Return our best language for Accept-Language. Regions do not count, or `en-US, es;q=0.5` would get Spanish."""
+    accepted = LanguageAccept((tag.partition("-")[0], quality) for tag, quality in incoming.accept_languages)
+    return accepted.best_match(LANGUAGES, LANGUAGES[0])

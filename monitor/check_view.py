@@ -33,6 +33,8 @@ class CheckView:
     def __call__(self) -> Response:
         if request.method == "HEAD":  # Flask routes HEAD to GET views, but HEAD must not create a check
             raise MethodNotAllowed(valid_methods=["GET"])
+        if request.method == "OPTIONS":  # nor must a preflight, if a user has added that method to the route
+            return current_app.make_default_options_response()
         return current_app.make_response(self._run_handler())
 
     def _run_handler(self) -> Any:

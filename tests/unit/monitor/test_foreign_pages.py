@@ -1,9 +1,12 @@
 """Requests of another site's page. Over plain HTTP a browser sends no fetch metadata, but only Origin and Referer."""
 
 import base64
+import html
+import re
 
 import pytest
 from flask import Flask
+from flask_cors import CORS, cross_origin
 
 from comun.access import check_may_start_runs, make_guard
 from comun.middleware import protect
@@ -110,7 +113,6 @@ OWN_FRONT_END = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "cors", "Orig
     ("headers", "status"),
     [
         (CLICK, 200),
-        ({**CLICK, "Sec-Fetch-User": ""}, 403),  # a script has navigated
         ({**CLICK, "Sec-Fetch-Dest": "iframe"}, 403),
         ({**CLICK, "Sec-Fetch-Mode": "no-cors"}, 403),
         ({**CLICK, "Sec-Purpose": "prefetch;prerender"}, 403),
@@ -147,3 +149,95 @@ def test_a_click_and_a_listed_page_still_need_the_token(headers):
 def test_the_refusal_of_a_front_end_says_how_to_admit_it(origin, advice):
     environ = {"PATH_INFO": "/status", "REQUEST_METHOD": "GET", "HTTP_SEC_FETCH_SITE": "cross-site"}
     assert advice in make_guard(token="", allow_public=False)({**environ, "HTTP_ORIGIN": origin}).description
+
+
+SAFARI_CLICK = {**CROSS_SITE, "Sec-Fetch-Mode": "navigate", "Sec-Fetch-Dest": "document", "Accept": "text/html"}
+UNMARKED_CLICK = {**FOREIGN, "Accept": "text/html,*/*;q=0.8"}  # over plain HTTP, or in an old browser
+PREFLIGHT = {**OWN_FRONT_END, "Access-Control-Request-Method": "GET", "Access-Control-Request-Headers": "authorization"}
+
+
+def make_app(token="", decorate=lambda view: view, methods=("GET",)):
+    """Return an application, and the list of the paths for which its view has run."""
+    app = Flask(__name__)
+    calls = []
+
+    @app.route("/<path:path>", methods=methods)
+    @decorate
+    def view(path):
+        calls.append(path)
+        return "secret"
+
+    protect(app, refusal=make_guard(token=token, allow_public=False, hosts=["panel.test"]))
+    return app, calls
+
+
+@pytest.mark.parametrize("headers", [SAFARI_CLICK, UNMARKED_CLICK])
+@pytest.mark.parametrize(("language", "action"), [("es-CO", "Hacer la consulta"), ("en-US,es;q=0.5", "Make the check")])
+def test_a_click_that_the_browser_does_not_mark_gets_a_link_and_makes_no_check(headers, language, action):
+    app, calls = make_app()
+    page = app.test_client().get("/status", headers={**headers, "Accept-Language": language})
+    assert (page.status_code, page.mimetype, calls) == (200, "text/html", [])
+    assert f'<a href="status">{action}</a>' in page.text
+    assert "frame-ancestors 'none'" in page.headers["Content-Security-Policy"]
+    assert (page.headers["X-Frame-Options"], page.headers["Cache-Control"]) == ("DENY", "no-store")
+
+
+@pytest.mark.parametrize(
+    ("query", "link"),
+    [("wait=5&target=a%20b+c", "status?wait=5&target=a%20b+c"), ('a="><b>#', "status?a=%22%3E%3Cb%3E%23")],
+)
+def test_the_link_keeps_the_query(query, link):
+    app, _calls = make_app()
+    page = app.test_client().get("/status", headers=SAFARI_CLICK, environ_overrides={"QUERY_STRING": query})
+    assert html.unescape(re.search('href="(.*?)"', page.text)[1]) == link
+
+
+@pytest.mark.parametrize(
+    ("route", "headers", "token", "status"),
+    [
+        ("GET /status", {"Sec-Fetch-Dest": "iframe"}, "", 403),
+        ("GET /status", {"Sec-Fetch-Dest": "object"}, "", 403),
+        ("GET /status", {"Sec-Fetch-Dest": "script", "Sec-Fetch-Mode": "no-cors"}, "", 403),
+        ("GET /status", {"Sec-Purpose": "prefetch;prerender"}, "", 403),
+        ("GET /heartbeat/job", {}, "", 403),
+        ("GET /status", {}, TOKEN, 401),
+    ],
+)
+def test_nothing_else_gets_the_link(route, headers, token, status):
+    assert request_status(route, {**SAFARI_CLICK, **headers}, token) == status
+
+
+@pytest.mark.parametrize(("path", "token"), [("/status", ""), ("/status", TOKEN), ("/api/state", TOKEN)])
+@pytest.mark.parametrize("way", ["extension", "decorator", "extension, and a view that takes OPTIONS"])
+def test_the_preflight_of_a_listed_front_end_gets_its_headers_and_runs_no_view(path, token, way):
+    if way == "decorator":
+        app, calls = make_app(token, cross_origin())
+    else:
+        app, calls = make_app(token, methods=["GET"] if way == "extension" else ["GET", "OPTIONS"])
+        CORS(app)
+    response = app.test_client().options(path, headers=PREFLIGHT)
+    assert (response.status_code, response.text, calls) == (200, "", [])
+    assert response.headers["Access-Control-Allow-Headers"] == "authorization"
+
+
+def test_a_hook_reveals_nothing_to_a_preflight_without_the_token():
+    app, _calls = make_app(TOKEN)
+    app.before_request(lambda: "secret")
+    assert app.test_client().options("/status", headers=PREFLIGHT).text == ""
+
+
+@pytest.mark.parametrize(
+    ("headers", "client", "token", "status"),
+    [
+        ({**PREFLIGHT, "Origin": "http://other.test"}, "127.0.0.1", "", 403),
+        ({**PREFLIGHT, "Host": "other.test"}, "127.0.0.1", TOKEN, 403),
+        (PREFLIGHT, "192.0.2.1", "", 403),  # without a token, only this machine is served
+        ({"Origin": "http://panel.test"}, "127.0.0.1", TOKEN, 401),  # no preflight
+    ],
+)
+def test_any_other_options_request_is_refused(headers, client, token, status):
+    app, _calls = make_app(token)
+    assert (
+        app.test_client().options("/status", headers=headers, environ_base={"REMOTE_ADDR": client}).status_code
+        == status
+    )
