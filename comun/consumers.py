@@ -4,15 +4,27 @@ import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from comun.i18n.language import _
+import redis
+
+from comun import store
+from comun.errors import StoreUnavailable
+from comun.i18n.language import N_, _
 from comun.installation import spell_script
 from comun.messages import QUEUES, Role
 from comun.store.heartbeat import filter_running
+from comun.store.outbox import Outbox
 from comun.store.role_errors import ErrorKind, RoleError, describe_errors
 from comun.store.service_states import ServiceReport
 
 # The README's names for `celery -A`, where they differ from the role's module.
 _APPLICATIONS = {Role.MONITOR: "monitor.app", Role.LOGS: "log_manager"}
+# The error codes with which a store that can still be read refuses every write, and the cure of each.
+_WRITE_REFUSALS = {
+    "MISCONF": N_("Redis no puede guardar sus datos en el disco. Libere espacio, o dele permiso en su carpeta."),
+    "OOM": N_("Redis no tiene memoria. Libere una parte, o suba su maxmemory."),
+    "READONLY": N_("Ese Redis es una réplica. Use la dirección del primario."),
+    "NOREPLICAS": N_("A Redis le faltan las réplicas que exige min-replicas-to-write. Arránquelas."),
+}
 
 
 class QueueConsumers(NamedTuple):
@@ -22,21 +34,46 @@ class QueueConsumers(NamedTuple):
     workers: int  # those that have the queue's tasks
     wrong_workers: Sequence[int] = ()  # the PIDs of those that lack them, and so dead-letter what they take
     is_supervised: bool = False  # `up` restarts the queue's worker
+    write_refusal: str = ""  # the code with which the store refuses heartbeats; `workers` may then be too few
 
     @property
     def is_abandoned(self) -> bool:
         """Whether the queue will have no worker until someone starts one."""
-        return not self.workers and not self.is_supervised
+        return not (self.workers or self.is_supervised or self.write_refusal)
 
 
-def list_consumers(beats: Iterable[Mapping[str, Any]], now: float, supervised: Collection[str]) -> list[QueueConsumers]:
+def find_write_refusal(client: redis.Redis) -> str:
+    """Return the error code with which the store refuses writes, or "" if it accepts them. Raises StoreUnavailable."""
+    try:
+        Outbox(client).check()
+    except StoreUnavailable as exc:
+        if not isinstance(exc.__cause__, redis.ResponseError):
+            raise
+        code = store.refusal(exc.__cause__)
+        return code if code in _WRITE_REFUSALS else ""
+    return ""
+
+
+def describe_write_refusal(code: str) -> str:
+    """Return the message and the cure for a result of `find_write_refusal`."""
+    return _(
+        "El broker rechaza las escrituras ({code}), así que no se aceptan consultas y no se sabe qué trabajadores "
+        "están en marcha. {cure}",
+        code=code,
+        cure=_(_WRITE_REFUSALS[code]) if code in _WRITE_REFUSALS else "",  # a remote monitor may give any code
+    )
+
+
+def list_consumers(
+    beats: Iterable[Mapping[str, Any]], now: float, supervised: Collection[str], write_refusal: str = ""
+) -> list[QueueConsumers]:
     """Return the consumers of each queue, in the order of the request path. `supervised` are names of processes."""
     running_beats = filter_running(beats, now)
     consumers = []
     for queue in QUEUES:
         workers = [beat for beat in running_beats if _get_queues(beat).get(queue)]
         wrong_pids = [beat["pid"] for beat in running_beats if _get_queues(beat).get(queue) is False]
-        consumers.append(QueueConsumers(queue, len(workers), wrong_pids, queue in supervised))
+        consumers.append(QueueConsumers(queue, len(workers), wrong_pids, queue in supervised, write_refusal))
     return consumers
 
 
@@ -57,6 +94,9 @@ def describe_problems(
     """
     supervised_queues = [consumers.queue for consumers in all_consumers if consumers.is_supervised]
     problems = describe_errors(errors, [*supervised, *supervised_queues], services)
+    for consumers in all_consumers:
+        if consumers.write_refusal:  # a live worker is then as silent as a missing one
+            return [describe_write_refusal(consumers.write_refusal), *problems]
     explained_queues = {error.role for error in errors}.intersection(supervised_queues)
     explained_queues |= {error.role for error in errors if error.kind is ErrorKind.NOT_REGISTERED}
     all_consumers = [consumers for consumers in all_consumers if consumers.queue not in explained_queues]

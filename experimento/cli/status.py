@@ -7,6 +7,7 @@ import redis
 
 from comun import store
 from comun.config.settings import Settings
+from comun.consumers import describe_write_refusal
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
@@ -64,7 +65,9 @@ def command(*, check: bool) -> Exit:
         echo(_("Destinos: {file}", file=targets))
     echo(storage.describe_size(settings.var_dir, storage.measure_directory(settings.var_dir)))
     problems = api_problems or external_workers.list_problems(suite)
-    if trouble := probes.trouble():
+    if write_refusal := external_workers.read_write_refusal(suite):  # it also keeps the watcher from reporting
+        problems = list(dict.fromkeys([describe_write_refusal(write_refusal), *problems]))
+    elif trouble := probes.trouble():
         problems.append(trouble)
     else:
         problems += _list_monitoring_problems(store.connect(suite.store), has_targets_file=has_targets_file)
@@ -79,6 +82,8 @@ def command(*, check: bool) -> Exit:
 
 def _list_broker_refusals(suite: Running) -> list[str]:
     """Return why the store turns this client away, if it does. A suite that uses it may well be running."""
+    if write_refusal := external_workers.read_write_refusal(suite):
+        return [describe_write_refusal(write_refusal)]
     try:
         store.command(suite.store, "PING")
     except StoreUnavailable as exc:

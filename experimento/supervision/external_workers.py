@@ -11,7 +11,7 @@ import psutil
 from comun import store
 from comun.config import env_files
 from comun.config.settings import variable
-from comun.consumers import QueueConsumers, describe_problems, list_consumers
+from comun.consumers import QueueConsumers, describe_problems, find_write_refusal, list_consumers
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.files import read_signature
 from comun.i18n.language import _
@@ -28,6 +28,7 @@ MAX_NAME_LENGTH = 60  # maximum characters of a name read from the store
 def list_external_processes(suite: Running) -> dict[str, Process]:
     """Return the suite's processes that this supervisor did not start; none if the store is unreachable."""
     supervised_pids = {process.pid for process in suite.processes.values()}
+    state = "unknown" if read_write_refusal(suite) else "ready"
     processes = {}
     for beat in _read_beats(suite):
         is_local = beat["host"] == socket.gethostname()
@@ -36,7 +37,7 @@ def list_external_processes(suite: Running) -> dict[str, Process]:
             continue
         where = _("a mano") if is_local else _("en {host}", host=beat["host"])
         processes[clean(f"{beat['role']} {beat['pid']}, {where}", MAX_NAME_LENGTH)] = Process(
-            beat["pid"], "ready", beat["started"], 0
+            beat["pid"], state, beat["started"], 0
         )
     return dict(sorted(processes.items()))
 
@@ -91,7 +92,15 @@ def read_consumers(suite: Running) -> list[QueueConsumers]:
         beats = heartbeat.read_beats(store.connect(suite.store))
     except (ConfigurationError, StoreUnavailable):
         return []
-    return list_consumers(beats.values(), time.time(), suite.processes)
+    return list_consumers(beats.values(), time.time(), suite.processes, read_write_refusal(suite))
+
+
+def read_write_refusal(suite: Running) -> str:
+    """Return the error code with which the store refuses writes; "" if it accepts them, or is unreachable."""
+    try:
+        return find_write_refusal(store.connect(suite.store))
+    except (ConfigurationError, StoreUnavailable):
+        return ""
 
 
 def read_errors(suite: Running) -> list[role_errors.RoleError]:
@@ -120,7 +129,13 @@ def _is_local(beat: dict[str, Any]) -> bool:
 
 
 def _read_beats(suite: Running) -> list[dict[str, Any]]:
+    """Return the beats of the running processes. While no beat can be written, return those that were running last."""
     try:
-        return heartbeat.read_live_beats(store.connect(suite.store), time.time())
+        client = store.connect(suite.store)
+        if not find_write_refusal(client):
+            return heartbeat.read_live_beats(client, time.time())
+        beats = heartbeat.read_beats(client).values()
+        last_write = max((beat["beat"] for beat in beats), default=0.0)
+        return [beat for beat in beats if heartbeat.is_running(beat, last_write)]
     except (ConfigurationError, StoreUnavailable):
         return []

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 import redis
 
 from comun import store
+from comun.consumers import find_write_refusal
 from comun.errors import StoreUnavailable
 from comun.messages import Role, Status
 from comun.messaging import queues
@@ -32,7 +33,7 @@ class WorkSnapshot(NamedTuple):
     servers: frozenset[int] = frozenset()  # pids of the API's processes on this host
     in_flight: int | None = None  # unfinished checks
     ended: int | None = None  # checks finished since the store was created
-    heard: bool = True  # False while the store rejects writes, which blocks heartbeats
+    write_refusal: str = ""  # the error code while the store refuses writes, and so heartbeats
     dead_letter: NewestLetter | None = None
     errors: Sequence[role_errors.RoleError] = ()
     failing_channels: Mapping[str, ChannelFailure] = {}
@@ -63,6 +64,8 @@ class Probes:
         """Return whether the broker answers PING, which it does once its data is loaded."""
         with suppress(StoreUnavailable), store.translate_errors():
             return bool(self._store.ping())
+        with suppress(StoreUnavailable):
+            return bool(find_write_refusal(self._store))  # a Redis that cannot save refuses PING too
         return False
 
     def trouble(self) -> str:
@@ -121,7 +124,7 @@ class Probes:
                 servers=frozenset(beat["pid"] for beat in beats if beat["role"] == Role.API.id),
                 in_flight=in_flight,
                 ended=sum(map(_count, totals or ())),
-                heard=self._accepts_writes(),
+                write_refusal=find_write_refusal(self._store),
                 dead_letter=self._read_newest_dead_letter(),
                 errors=role_errors.read_errors(self._store),
                 failing_channels=read_failures(self._store),
@@ -167,12 +170,6 @@ class Probes:
         for letter in letters.peek(1):
             return NewestLetter(letter["at"], letter["queue"], letter["task"], letter["reason"], letters.count())
         return None
-
-    def _accepts_writes(self) -> bool:
-        with suppress(StoreUnavailable):
-            self._outbox.check()
-            return True
-        return False
 
     def _read_beats(self) -> list[dict[str, Any]]:
         beats = heartbeat.read_live_beats(self._store, time.time())

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterator, Sequence
 from math import isnan, nan
-from typing import NamedTuple, cast
+from typing import Literal, NamedTuple, cast
 
 from comun.checks import Check
 from comun.config.targets import NO_TARGETS, Targets
@@ -107,14 +107,16 @@ def build_state(
     overview: Overview | None = None,
     supervised: Collection[str] = (),
 ) -> responses.State:
-    """Build the panel's state. `broker` is included unchanged. `supervised` names the processes that `up` runs.
+    """Build the panel's state. `supervised` names the processes that `up` runs.
 
     Apart from `targets` and `incidents`, which come from `overview`, its checks and figures are the call center's.
     """
     figures = {name: measure_window(value, facts.chunks, facts.watched_since) for name, value in plan.windows.items()}
     samples = {name: sample_window(plan.windows[name], facts.chunks) for name in VERDICT_WINDOWS}
     verdict_window = choose_verdict_window(samples, target)
-    consumers = list_consumers(facts.workers, now, supervised)
+    if facts.write_refusal and broker["ok"]:
+        broker = {**broker, "write_refusal": facts.write_refusal}
+    consumers = list_consumers(facts.workers, now, supervised, facts.write_refusal)
     problems = describe_problems(consumers, facts.errors, supervised, facts.services)
     problems += [failure.describe() for failure in facts.failing_channels.values()]
     return {
@@ -245,7 +247,7 @@ def _describe_station(
         "id": id_,
         "title": station.title,
         "hop": hop,
-        "state": "up" if workers or role is Role.API else "down",  # the API is up, since it is serving this request
+        "state": _choose_station_state(snapshot, role, workers),
         "workers": workers,
         "wrong_workers": list(consumers.wrong_workers) if consumers else [],
         "supervised": bool(consumers and consumers.is_supervised),
@@ -259,6 +261,14 @@ def _describe_station(
         "p95_ms": latencies["p95_ms"],
         "p99_ms": latencies["p99_ms"],
     }
+
+
+def _choose_station_state(snapshot: Snapshot, role: Role, workers: int) -> Literal["up", "down", "unknown"]:
+    if role is Role.API:  # it is serving this request
+        return "up"
+    if snapshot.write_refusal:
+        return "unknown"
+    return "up" if workers else "down"
 
 
 def _estimate_longest_wait(snapshot: Snapshot, span: Span, now: float) -> float | None:

@@ -331,6 +331,7 @@ class Target(TargetRow):
 @_described(N_("Si no responde, `seen` es la hora de las cifras, nula si no hay ninguna."))
 class Broker(TypedDict):
     ok: bool
+    write_refusal: NotRequired[str]  # the error code while it refuses writes, such as MISCONF or OOM
     seen: NotRequired[float | None]
 
 
@@ -377,7 +378,7 @@ class Station(TypedDict):
     id: Annotated[str, Keywords(enum=("api", "platform_request", "callcenter", "platform_callback", "monitor", "logs"))]
     title: str
     hop: Annotated[int, Keywords(minimum=1, maximum=5)] | None
-    state: Literal["up", "down"]
+    state: Literal["up", "down", "unknown"]  # unknown while the broker refuses writes, and so heartbeats
     workers: Count
     wrong_workers: list[int]  # the PIDs of workers that consume the queue without having its tasks
     supervised: bool  # `up` restarts the queue's worker

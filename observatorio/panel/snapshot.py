@@ -1,4 +1,4 @@
-"""Read the data for the panel and the metrics: one round trip to the store, plus the queue depths."""
+"""Read the data for the panel and the metrics: one round trip, plus the queue depths and a test of writing."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -11,6 +11,7 @@ from redis.client import Pipeline
 
 from comun import store
 from comun.checks import Check
+from comun.consumers import find_write_refusal
 from comun.ids import parse_id, requested_at
 from comun.messages import QUEUES
 from comun.messaging.interface import Queues
@@ -58,6 +59,7 @@ class Snapshot(NamedTuple):
     errors: Sequence[RoleError] = ()
     failing_channels: Mapping[str, ChannelFailure] = {}
     services: Sequence[ServiceReport] = ()
+    write_refusal: str = ""  # the error code while the store refuses writes
 
 
 class _Field(NamedTuple):
@@ -103,7 +105,7 @@ def read_snapshot(client: redis.Redis, queues: Queues, chunks: Sequence[Chunk], 
             for key in field.asked:
                 field.ask(pipe, key)
         snapshot = _decode_snapshot(fields, entries.fetch_replies(pipe))._replace(depths=queues.waiting())
-    return snapshot._replace(unreadable=dict(sorted(unreadable.items())))
+    return snapshot._replace(unreadable=dict(sorted(unreadable.items())), write_refusal=find_write_refusal(client))
 
 
 def make_empty_snapshot(chunks: Sequence[Chunk]) -> Snapshot:

@@ -5,10 +5,14 @@ import os
 import re
 import shlex
 import signal
+import time
+from contextlib import contextmanager
 
 import pytest
 import requests
 
+from comun import store
+from comun.store import heartbeat
 from experimento.exits import Exit
 from experimento.supervision.broker import find_binary
 from tests.support.terminals import IN_FOLDERS, ROOT, Terminals
@@ -94,7 +98,7 @@ def test_without_workers_the_test_is_not_met_and_the_commands_that_it_prints_cur
     wait_until(lambda: list_blamed_queues(room.read_status()) == [*ANSWERING, "logs"], 60)  # before any request
     code, output = room.run_test()
     assert code == Exit.NOT_MET, output
-    assert "Porcentaje de disponibilidad: 100.0%\nEl sistema cumple con" in output  # these lines are about HTTP
+    assert "Porcentaje de disponibilidad: 100.0%\nEl sistema no cumple con" in output  # accepted, but unanswered
     assert "\nVeredicto: No cumple\n" in output
     assert list_blamed_queues(output) == [*ANSWERING, "logs"]
     assert "capacity" not in output
@@ -275,3 +279,44 @@ def test_a_check_outlasts_the_broker_with_only_the_api_running(room):
     wait_until(lambda: not read_state()["broker"]["ok"], 60)
     start_broker()
     wait_until(lambda: read_state()["outbox"]["size"] == 1, 60)
+
+
+@contextmanager
+def refusing_writes(client, code, folder):
+    """Have a real server run out of memory, or fail to save."""
+    if code == "OOM":
+        client.config_set("maxmemory", 1)
+        yield
+        client.config_set("maxmemory", 0)
+    else:
+        (folder / "dump.rdb").mkdir()
+        client.bgsave()
+        yield
+        client.config_set("stop-writes-on-bgsave-error", "no")
+
+
+@pytest.mark.parametrize("code", ["MISCONF", "OOM"])
+def test_a_broker_that_refuses_writes_is_blamed_and_not_its_workers(room, code):
+    room.open_all(deadline=1)
+    requests.get(f"{room.url}/status?wait=20", timeout=60)
+    client = store.connect(room.env["BROKER_URL"])
+    with refusing_writes(client, code, room.directory):
+        wait_until(lambda: not heartbeat.read_live_beats(client, time.time()), 60)
+        (problem,) = room.read_panel_problems()
+        assert f"rechaza las escrituras ({code})" in problem
+        stations = requests.get(f"{room.url}/api/state", timeout=60).json()["stations"]
+        assert {station["state"] for station in stations if station["id"] != "api"} == {"unknown"}
+
+        status = room.read_status()
+        assert len(re.findall(r"a mano +│ no se sabe ", status)) == 5, status
+        assert status.splitlines()[-1] == problem
+        assert room.run("experimento", "status", "--check").returncode == Exit.UNAVAILABLE
+
+        exit_code, output = room.run_test("--threads", "2", "--requests", "5")
+        assert exit_code == Exit.NOT_MET, output
+        assert room.read_summary()["problems"] == [problem]
+        assert "consumidor" not in status + output
+        assert "BROKER_URL" not in status + output
+        report = room.run("experimento", "report", str(room.directory / "runs" / "latest"), LANGUAGE="en")
+        assert re.search(rf"refuses writes \({code}\).* Redis (cannot|is out)", report.stdout)
+    wait_until(lambda: not room.read_panel_problems(), 60)

@@ -42,6 +42,7 @@ class WorkerWatch:
         self._has_broker = True
         self._started = time.monotonic()
         self._next_poll = self._started + _WATCH_PERIOD
+        self._refuses_writes = False
         self._abandoned: list[QueueConsumers] = []
         self._failing_roles: set[str] = set()
 
@@ -53,6 +54,9 @@ class WorkerWatch:
         if state is None:
             state = MonitorState(has_broker=True, consumers=[], deadline=None)
         self._has_broker = state.has_broker
+        if state.refuses_writes and not self._refuses_writes:
+            bar.print(Text("\n".join(describe_problems(state.consumers))))
+        self._refuses_writes = state.refuses_writes
         abandoned = [consumers for consumers in state.consumers if consumers.is_abandoned]
         if abandoned and abandoned != self._abandoned:
             bar.print(Text("\n".join(describe_problems(abandoned, state.errors, services=state.services))))
@@ -73,7 +77,7 @@ class WorkerWatch:
     @property
     def is_too_late(self) -> bool:
         """Whether the broker or a worker is still missing, or failing, after the deadline of the last check."""
-        is_incomplete = bool(self._abandoned or self._failing_roles) or not self._has_broker
+        is_incomplete = bool(self._abandoned or self._failing_roles) or self._refuses_writes or not self._has_broker
         return is_incomplete and time.monotonic() > self._started + self.deadline
 
 

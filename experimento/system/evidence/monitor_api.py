@@ -23,6 +23,7 @@ from comun.messages import PATH_HOPS, QUEUES, Role, Status
 from comun.store.entries import DECODE_ERRORS
 from comun.store.role_errors import RoleError, parse_error
 from comun.store.service_states import ServiceReport, parse_service
+from comun.text import clean
 from experimento.runs.detection import MonitorIncident
 from experimento.runs.trails import Trail
 from experimento.system.suite_address import (
@@ -53,10 +54,15 @@ class MonitorState(NamedTuple):
     services: Sequence[ServiceReport] = ()  # likewise
 
     @property
+    def refuses_writes(self) -> bool:
+        """Whether the monitor's store refuses writes, so that the state of the workers is unknown."""
+        return any(consumers.write_refusal for consumers in self.consumers)
+
+    @property
     def is_stalled(self) -> bool:
-        """Whether no check can be answered until someone starts the broker or a worker."""
+        """Whether no check can be answered until someone starts or mends the broker, or starts a worker."""
         answering = [consumers for consumers in self.consumers if consumers.queue != Role.LOGS.id]
-        return not self.has_broker or any(consumers.is_abandoned for consumers in answering)
+        return not self.has_broker or self.refuses_writes or any(consumers.is_abandoned for consumers in answering)
 
     def list_problems(self, local_consumers: Sequence[QueueConsumers] = ()) -> list[str]:
         """Return the parts of the suite that the monitor misses, each with its cure.
@@ -71,7 +77,7 @@ class MonitorState(NamedTuple):
                 )
             ]
         sees_workers = any(consumers.workers for consumers in self.consumers)
-        if not sees_workers and any(consumers.workers for consumers in local_consumers):
+        if not (sees_workers or self.refuses_writes) and any(consumers.workers for consumers in local_consumers):
             return [
                 _(
                     "La API del monitor usa otro broker que los trabajadores, y allí ninguna cola tiene consumidor. "
@@ -103,7 +109,8 @@ class MonitorApi:
             document = self.fetch_json("/api/state", _SLOW_TIMEOUT)
             has_broker = bool(document["broker"]["ok"])
             stations = {station["queue"]: station for station in document["stations"]}
-            consumers = [_parse_consumers(stations[queue]) for queue in QUEUES] if has_broker else []
+            write_refusal = clean(str(document["broker"].get("write_refusal", "")), 20)
+            consumers = [_parse_consumers(stations[queue], write_refusal) for queue in QUEUES] if has_broker else []
             deadline = float(document["deadline"]) if "deadline" in document else None
             errors = [parse_error(fields) for fields in document.get("errors", ())]
             errors = [error._replace(at=time.time() - (document["now"] - error.at)) for error in errors]
@@ -212,9 +219,10 @@ class MonitorApi:
             raise HttpError(str(exc)) from exc
 
 
-def _parse_consumers(station: dict[str, Any]) -> QueueConsumers:
+def _parse_consumers(station: dict[str, Any], write_refusal: str) -> QueueConsumers:
     wrong_pids = [int(pid) for pid in station.get("wrong_workers", ())]
-    return QueueConsumers(station["queue"], int(station["workers"]), wrong_pids, bool(station.get("supervised")))
+    is_supervised = bool(station.get("supervised"))
+    return QueueConsumers(station["queue"], int(station["workers"]), wrong_pids, is_supervised, write_refusal)
 
 
 def _parse_check(check_id: str, response: Response) -> Trail | None:

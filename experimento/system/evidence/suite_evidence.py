@@ -114,7 +114,8 @@ class SuiteEvidence:
         local_errors = _select_errors(external_workers.read_errors(suite), start) if is_own else []
         if is_supervised:  # its processes restart by themselves, as in a fault run
             services = external_workers.read_services(suite)
-            if local_errors or not all(service.is_ready for service in services):
+            refuses_writes = any(consumers.write_refusal for consumers in local_consumers)
+            if local_errors or refuses_writes or not all(service.is_ready for service in services):
                 return {"problems": describe_problems(local_consumers, local_errors, suite.processes, services)}
             reconciliation = records.read_model(folder / run_folder.RECONCILIATION, Reconciliation)
             if not (reconciliation and reconciliation.get("in_flight")):
@@ -241,7 +242,10 @@ class SuiteEvidence:
         """Return whether the API beats in this terminal's store. After a restart of the store, that takes a moment."""
         if external_workers.has_api_heartbeat(suite):
             return True
-        if self.api.read_state() is not None:
+        state = self.api.read_state()
+        if state and state.refuses_writes:  # the API cannot beat
+            return bool(external_workers.read_write_refusal(suite))
+        if state is not None:
             time.sleep(heartbeat.MISSED)
         return external_workers.has_api_heartbeat(suite)
 

@@ -13,7 +13,7 @@ const SERVICE_MARKS = { // the status and label of each state of a service
 
 export function showPath(state) {
   state.stations.forEach((station) => showStation(isLive(state) || (station.id === 'api' && !state.isLost)
-    ? station
+    ? { ...station, state: station.state === 'unknown' ? 'silent' : station.state }
     : { ...station, state: 'silent', has_error: false, depth: null, oldest_ms: null }));
   offerTargets($('ask-target'), state, $('ask-target').value || (state.targets.idle_default && state.targets.items[0]?.name) || DEFAULT);
   showServices(state);
@@ -86,6 +86,7 @@ function showFlow({ isLost, broker, stations, services }) {
   else if (!parts.length) parts.push(_('Todo está en marcha y ningún mensaje espera más de {time}.', { time }));
   if (isLost) mark($('flow-note'), 'silent', WORDS.outdated);
   else if (!broker.ok) mark($('flow-note'), 'down', _('El broker no responde: no se sabe qué sigue en marcha ni cuánto espera.'));
+  else if (broker.write_refusal) mark($('flow-note'), 'down', _('El broker rechaza las escrituras: no se sabe qué sigue en marcha.'));
   else mark($('flow-note'), down.length || failing.length ? 'down' : waiting.length ? 'waiting' : 'up', parts.join(' '));
 }
 
@@ -107,8 +108,9 @@ function showPending({ isLost, broker, outbox, deadline }) {
 }
 
 function showFacts({ isLost, broker, resent, dead_letters: dead, failing, refused, unreadable }) {
+  const connection = broker.ok ? _('en línea') : _('no responde');
   const facts = isLost ? [] : [
-    [_('Broker'), broker.ok ? _('en línea') : _('no responde'), !broker.ok],
+    [_('Broker'), broker.write_refusal ? _('rechaza las escrituras') : connection, !broker.ok || broker.write_refusal],
     [_('Reenviadas'), broker.ok ? count(resent) : '—', false],
     [_('Mensajes inválidos'), broker.ok ? count(dead) : '—', broker.ok && dead > 0],
     ...failing.map((each) => [_('Falla una y otra vez'), _('{loop} de «{process}»: {error}', each), true]),
