@@ -347,7 +347,7 @@ class Supervisor:
             queue = child.spec.queue
             pid = child.pid
             should_work = child.ready.is_set() and child.spec.name not in held_names
-            if queue is None or pid is None or work is None or not work.heard or not should_work:
+            if queue is None or pid is None or work is None or work.write_refusal or not should_work:
                 child.progress = None
                 continue
             waiting = work.waiting.get(queue, 0)

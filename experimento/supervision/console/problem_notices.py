@@ -1,7 +1,8 @@
-"""Notices about errors in the roles' code and about failing alert channels, for the console of `up`."""
+"""Notices about refused writes, errors in the roles' code and failing alert channels, for the console of `up`."""
 
 from collections.abc import Collection, Iterator, Sequence
 
+from comun.consumers import describe_write_refusal
 from comun.i18n.language import _
 from comun.store.role_errors import ErrorKind, ImportCure, describe_errors
 from comun.store.service_states import ServiceReport
@@ -17,8 +18,15 @@ class ProblemNotices:
         self._supervised = supervised
         self._errors: set[tuple[str, ErrorKind, ImportCure | None]] = set()
         self._channels: set[str] = set()
+        self._write_refusal = ""
 
     def poll(self, work: WorkSnapshot, services: Sequence[ServiceReport] = ()) -> Iterator[str]:
+        if work.write_refusal and work.write_refusal != self._write_refusal:
+            yield describe_write_refusal(work.write_refusal)
+        elif self._write_refusal and not work.write_refusal:
+            yield _("El broker vuelve a admitir escrituras.")
+        self._write_refusal = work.write_refusal
+
         own_errors = [error for error in work.errors if error.at >= self._started]
         errors = {(error.role, error.kind, error.import_cure): error for error in own_errors}
         if new_errors := [error for key, error in errors.items() if key not in self._errors]:

@@ -21,6 +21,7 @@ STATES = {  # state: label and style
     "stopped": (N_("detenido"), "dim"),
     "unresponsive": (N_("bloqueado"), "bold red"),  # shown, but never stored
     "held": (N_("retenido por un fallo"), "yellow"),  # likewise
+    "unknown": (N_("no se sabe"), "yellow"),  # likewise: the store refuses its heartbeats
     "given up": (N_("abandonado"), "bold red"),
 }
 WIDE = 48  # minimum terminal width for the restarts column

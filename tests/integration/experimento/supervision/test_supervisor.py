@@ -536,7 +536,7 @@ def test_a_worker_that_hangs_is_killed_and_starts_again(stage: Stage, monkeypatc
             if self.restarted():
                 return WorkSnapshot({"platform": 0}, {})
             looks += 1
-            return WorkSnapshot({"platform": 4}, {}, heard=looks > 50)  # while nobody can say so, nobody hangs
+            return WorkSnapshot({"platform": 4}, {}, write_refusal="" if looks > 50 else "OOM")  # nobody hangs unheard
 
         def restarted(self) -> bool:
             return "se mata para que empiece de nuevo" in stage.output()
