@@ -104,9 +104,11 @@ evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicacio
 
 # Where orjson has no wheel, a plain `pip install -r` says so, instead of looking for a Rust compiler.
 # The first two lines of requirements.txt are advice for users, which uv would drop.
+# requirements.lock is a copy, from which the suite installs: `pip freeze` may overwrite the original.
 lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
 	advice=$$(head -n 2 requirements.txt) && $(LOCK) --only-binary orjson -o requirements.txt pyproject.toml && \
 		lock=$$(cat requirements.txt) && printf '%s\n' "$$advice" "$$lock" > requirements.txt
+	cp requirements.txt requirements.lock
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
 		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \
@@ -132,7 +134,7 @@ define install
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.
-venv/.requirements: requirements.txt $(if $(PYTHON_ARGUMENT),FORCE) $(if $(realpath $(BIN)/python),,FORCE)
+venv/.requirements: requirements.txt requirements.lock $(if $(PYTHON_ARGUMENT),FORCE) $(if $(realpath $(BIN)/python),,FORCE)
 	$(call install,$<)
 
 venv/.requirements-dev: requirements-dev.txt venv/.requirements

@@ -117,6 +117,11 @@ def test_what_runs_and_what_tests_have_the_same_versions() -> None:
     assert set(list_pins("requirements")) <= set(list_pins("requirements-dev"))
 
 
+@as_shipped
+def test_the_lock_that_survives_pip_freeze_is_a_copy_of_the_requirements() -> None:
+    assert (ROOT / "requirements.lock").read_text() == (ROOT / "requirements.txt").read_text()
+
+
 def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"]
     assert declared == f">=3.{pythons.OLDEST[1]},<3.{pythons.NEWEST[1] + 1}"
