@@ -7,8 +7,7 @@ from importlib import metadata
 from pathlib import Path
 
 from comun.i18n.language import _, use_session_language
-from comun.installation import DISTRIBUTION, IS_INSTALLED, ROOT, VENV, VENV_PYTHON, install_command
-from comun.requirements_file import has_added_entries
+from comun.installation import DISTRIBUTION, IS_INSTALLED, LOCK, ROOT, VENV, VENV_PYTHON, install_command
 
 UNAVAILABLE = 69  # exit code, as in `experimento.exits`
 
@@ -18,9 +17,7 @@ def require() -> None:
     stale = find_stale_packages()
     if not stale:
         return
-    lock = ROOT / "requirements.txt"
-    can_use_lock = not IS_INSTALLED and not has_added_entries(lock)  # pip refuses a lock with a user's lines
-    pip_arguments = ("-r", str(lock)) if can_use_lock else stale.values()
+    pip_arguments = stale.values() if IS_INSTALLED else ("-r", str(LOCK))
     with use_session_language():
         text = _(
             "Faltan paquetes, o son demasiado antiguos: {packages}. Reinstálelos con: {remedy}",

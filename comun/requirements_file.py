@@ -1,4 +1,4 @@
-"""Split `requirements.txt` into its locked lines, which have hashes, and those that a user has added.
+"""Split `requirements.txt` into what is installed with hashes, which includes the lock, and what a user has added.
 
 pip refuses a file with both kinds. This module runs before anything is installed, and on old Pythons, so it cannot
 use `comun.inputs.text_reader`.
@@ -8,54 +8,103 @@ from __future__ import annotations
 
 import codecs
 import re
+from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
+
+from comun.installation import DISTRIBUTION
 
 # A line with its continuation lines. A comment ends at its line's end, also after a backslash.
 _ENTRY = re.compile(r"[ \t]*#.*\n|(?:.*\\\n)*.*\n")
 _COMMENT = re.compile(r"(?:^|\s)#.*")
 _HASH = re.compile(r"--hash[= ]\s*\S+")
 _EXTRAS = re.compile(r"^([\w.-]+)\[.*?\]")
+_PACKAGE = re.compile(r"(?P<name>\w[\w.-]*)\s*(?P<extras>\[.*?\])?\s*(?:[=<>!~;@(]|$)")
+_EGG = re.compile(r"#egg=(?P<name>[\w.-]+)")
+# The forms that `pip freeze` writes: `name==1.0`, `name @ URL` and `-e PATH`.
+_FROZEN = re.compile(r"(?P<name>[\w.-]+)===?[^\s;]+$|[\w.-]+ @ |-e ")
+_CHECKOUT_PACKAGES = frozenset({DISTRIBUTION, "celery-accounting"})  # they run from the checkout
 _OPTION_THAT_INSTALLS = re.compile(r"-[erc]|--(?:editable|requirement|constraint)\b")
 _INCLUDED_FILE = re.compile(r"^(-[rc]\s*|--(?:requirement|constraint)[= ]\s*)(?![a-z]+://)(\S+)")
 
 
 class SplitRequirements(NamedTuple):
-    """The texts of three requirements files. The first two keep the original's line numbers, for pip's errors."""
+    """What to install. The texts are those of requirements files."""
 
-    locked: str
-    unverified: str
+    locked: str  # the lock, and the user's own lines that have hashes
     constraints: str  # the locked versions, without the hashes, which would make pip ask for one on every line
-    added_entries: list[str]  # the requirements of `unverified`, without its options
+    options: str  # such as `--index-url`, which applies to the added entries too
+    added_entries: list[str]  # the user's requirements that have no hash
+    is_overridden: bool  # the file names a package of the lock without a hash, as `pip freeze` does
 
 
-def split_requirements(path: Path) -> SplitRequirements:
-    """Split a requirements file. An option such as `--index-url` goes to both parts. Raises OSError."""
-    locked = []
-    unverified = []
-    constraints = []
+def split_requirements(path: Path, lock: Path) -> SplitRequirements:
+    """Split a requirements file. For a package of the lock, the lock's version replaces the file's. Raises OSError."""
+    locked = [entry for entry in _read_entries(lock) if _HASH.search(entry)]
+    own_packages = _CHECKOUT_PACKAGES.union(map(_parse_name, locked))
+    # The suite needs colorama only on Windows. Elsewhere, it is listed because the user's code may need it.
+    windows_packages = {_parse_name(entry) for entry in locked if "; sys_platform == 'win32'" in entry}
+    options = [entry for entry in _read_entries(lock) if _is_shared_option(entry)]
     added_entries = []
-    for lines in _ENTRY.findall(_decode(path.read_bytes()) + "\n"):
-        entry = _COMMENT.sub("", lines.replace("\\\n", " ")).strip()
-        blank_lines = "\n" * lines.count("\n")
-        if _HASH.search(entry) or entry == "--require-hashes":
-            locked.append(entry + blank_lines)
-            unverified.append(blank_lines)
-            if not entry.startswith("-"):
-                constraints.append(_EXTRAS.sub(r"\1", _HASH.sub("", entry)).strip() + "\n")
-        elif not entry or _is_shared_option(entry):
-            locked.append(entry + blank_lines)
-            unverified.append(entry + blank_lines)
-        else:
-            locked.append(blank_lines)
-            unverified.append(_anchor_included_file(entry, path.parent) + blank_lines)
-            added_entries.append(entry)
-    return SplitRequirements("".join(locked), "".join(unverified), "".join(constraints), added_entries)
+    is_overridden = False
+    for entry in _read_entries(path):
+        has_hash = bool(_HASH.search(entry))
+        name = _parse_name(entry)
+        if _is_shared_option(entry):
+            options.append(entry)
+        elif name not in own_packages and has_hash:
+            locked.append(entry)
+        elif name not in own_packages:
+            added_entries.append(_anchor_included_file(entry, path.parent))
+        elif not has_hash and name not in _CHECKOUT_PACKAGES:
+            is_overridden = True
+            extras = _parse_extras(entry)  # `celery[sqs]` asks for more than the lock has
+            if extras or name in windows_packages:
+                added_entries.append(name + extras)
+    options = [option for option in dict.fromkeys(options) if option != "--require-hashes"]
+    constraints = [_EXTRAS.sub(r"\1", _HASH.sub("", entry)).strip() for entry in locked]
+    return SplitRequirements(
+        _join([*options, *locked]), _join(constraints), _join(options), added_entries, is_overridden
+    )
 
 
 def has_added_entries(path: Path) -> bool:
     """Return whether a requirements file exists, and has a requirement without a hash."""
-    return path.is_file() and bool(split_requirements(path).added_entries)
+    entries = _read_entries(path) if path.is_file() else ()
+    return any(not _HASH.search(entry) and not _is_shared_option(entry) for entry in entries)
+
+
+def is_frozen(entry: str) -> bool:
+    """Return whether `pip freeze` may have written an entry. Such a one may suit only the machine where that ran."""
+    return bool(_FROZEN.match(entry))
+
+
+def drop_version(entry: str) -> str | None:
+    """Return the name of `name==1.0`; None for any other entry. A local package's name may be a stranger's in PyPI."""
+    frozen = _FROZEN.match(entry)
+    return frozen["name"] if frozen else None
+
+
+def _read_entries(path: Path) -> Iterator[str]:
+    for lines in _ENTRY.findall(_decode(path.read_bytes()) + "\n"):
+        entry = _COMMENT.sub("", lines.replace("\\\n", " ")).strip()
+        if entry:
+            yield entry
+
+
+def _parse_name(entry: str) -> str:
+    """Return an entry's package, normalized as in PEP 503; "" for an option or a path."""
+    package = _PACKAGE.match(_HASH.sub("", entry)) or _EGG.search(entry)
+    return re.sub(r"[-_.]+", "-", package["name"]).lower() if package else ""
+
+
+def _parse_extras(entry: str) -> str:
+    package = _PACKAGE.match(entry)
+    return package["extras"] or "" if package else ""
+
+
+def _join(entries: list[str]) -> str:
+    return "".join(f"{entry}\n" for entry in entries)
 
 
 def _is_shared_option(entry: str) -> bool:

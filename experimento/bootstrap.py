@@ -18,17 +18,18 @@ from pathlib import Path
 
 from comun.i18n import language
 from comun.i18n.language import _
-from comun.installation import ROOT, VENV, VENV_PYTHON
-from comun.requirements_file import has_added_entries, split_requirements
+from comun.installation import LOCK, ROOT, VENV, VENV_PYTHON
+from comun.requirements_file import SplitRequirements, drop_version, has_added_entries, is_frozen, split_requirements
 from comun.secrets import mask
 from experimento.pythons import Python, explain_unsupported, find_pythons, inspect_python
 
 PYTHON = VENV_PYTHON
-LOCK = "requirements.txt"
+REQUIREMENTS = "requirements.txt"
 COMMON_PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-user")
 PIP_OPTIONS = (*COMMON_PIP_OPTIONS, "--require-hashes")
 WHEELS_ONLY = "--only-binary=:all:"
 INSTALLERS = {"pip", "setuptools", "uv", "wheel"}
+UNREACHABLE_INDEX = re.compile("Retrying|Failed to fetch")  # in the errors of pip and of uv
 SHOWN_ENTRIES = 5  # of those that are installed without a hash; `pip freeze` writes seventy
 
 
@@ -44,7 +45,7 @@ class MissingWheel(UnusablePython):
     """Raised when a locked package would have to be compiled."""
 
 
-def prepare_venv(lock: str = LOCK, uv: str = "uv", command: Sequence[str] = ()) -> None:
+def prepare_venv(lock: str = REQUIREMENTS, uv: str = "uv", command: Sequence[str] = ()) -> None:
     """Install a lock file into `venv/`, which is created if necessary. Raises InstallationError.
 
     `command` starts the Python for a new `venv/`; without it, one is chosen. With an empty `uv`, pip installs.
@@ -66,14 +67,14 @@ def prepare_venv(lock: str = LOCK, uv: str = "uv", command: Sequence[str] = ()) 
 
 def has_pending_entries() -> bool:
     """Return whether a user has added lines to `requirements.txt` that `venv/` may lack."""
-    return PYTHON.exists() and has_added_entries(ROOT / LOCK) and not _is_installed(LOCK)
+    return PYTHON.exists() and has_added_entries(ROOT / REQUIREMENTS) and not _is_installed(REQUIREMENTS)
 
 
 def is_venv_unfinished() -> bool:
     """Return whether `venv/` has no Python, or was left before its first package was installed."""
     if not PYTHON.exists():
         return True
-    return not _locate_stamp(LOCK).exists() and not _has_packages()
+    return not _locate_stamp(REQUIREMENTS).exists() and not _has_packages()
 
 
 def is_venv_moved() -> bool:
@@ -96,7 +97,12 @@ def _locate_stamp(lock: str) -> Path:
 
 def _is_installed(lock: str) -> bool:
     stamp = _locate_stamp(lock)
-    return stamp.exists() and stamp.stat().st_mtime >= (ROOT / lock).stat().st_mtime
+    return stamp.exists() and all(stamp.stat().st_mtime >= path.stat().st_mtime for path in _locate_sources(lock))
+
+
+def _locate_sources(lock: str) -> tuple[Path, Path]:
+    """Return a requirements file, and the file that has its locked versions even if a user has overwritten it."""
+    return ROOT / lock, LOCK if lock == REQUIREMENTS else ROOT / lock
 
 
 def _has_packages() -> bool:
@@ -196,10 +202,7 @@ def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> N
 
     Neither writes bytecode: most of scipy is never imported.
     """
-    parts = split_requirements(ROOT / lock)
-    if parts.added_entries and not parts.constraints:  # `pip freeze` has replaced them all
-        return
-    locked_file = _write_part("locked", lock, parts.locked) if parts.added_entries else lock
+    locked_file = _write_part("locked", lock, split_requirements(*_locate_sources(lock)).locked)
     if uv:
         print(_("Instalando {lock} en venv/ con {installer}…", lock=lock, installer="uv"), flush=True)
         options = [WHEELS_ONLY] if python.has_pip else []  # compiling is left to pip, where there is one
@@ -230,33 +233,66 @@ def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> N
 
 
 def _install_added_entries(lock: str, uv: str) -> None:
-    """Install the lines without a hash. They cannot change a locked version, nor leave one that the suite refuses."""
-    parts = split_requirements(ROOT / lock)
+    """Install the lines without a hash. They cannot change a locked version."""
+    parts = split_requirements(*_locate_sources(lock))
+    if parts.is_overridden:
+        print(_("Los paquetes de la suite tienen sus versiones fijadas, y no las de {lock}.", lock=lock), flush=True)
     if not parts.added_entries:
         return
     text = _("Instalando sin verificar las líneas de {lock} que no tienen hash: {entries}…")
     print(text.format(lock=lock, entries=mask(", ".join(parts.added_entries[:SHOWN_ENTRIES]))), flush=True)
+    installer = _UnverifiedInstaller(lock, uv, parts)
+    if installer.install(*parts.added_entries):
+        return
 
-    python = inspect_python(str(PYTHON))
-    installer = [str(PYTHON), "-m", "pip", "install", *COMMON_PIP_OPTIONS]
-    if python and not python.has_pip and shutil.which(uv):
-        installer = [uv, "pip", "install", "--quiet", "--python", str(PYTHON)]
-    files = ["-r", _write_part("unverified", lock, parts.unverified)]
-    files += ["-c", _write_part("constraints", lock, parts.constraints)]
-    # The `pip freeze` of another environment may lack the suite's packages, or pin an old Celery.
-    files += ["-r", _write_part("declared", lock, _read_declared_requirements())]
-    if not _run(*installer, *files):
-        text = _(
-            "No se pudieron instalar esas líneas; la causa está arriba. Corríjalas, o restaure el archivo con "
-            "«git checkout {lock}» y añada al final solo los nombres de sus paquetes."
-        )
-        raise InstallationError(text.format(lock=lock))
+    # A `pip freeze` from another Python or system has lines that cannot be installed here, such as pywin32's.
+    # Those must not keep the suite from starting. A mistyped name is still an error.
+    typed_entries = [entry for entry in parts.added_entries if not is_frozen(entry)]
+    if typed_entries and not installer.install(*typed_entries):
+        raise installer.make_error()
+    for entry in filter(is_frozen, parts.added_entries):
+        if installer.install(entry):
+            continue
+        reason = installer.reason
+        name = drop_version(entry)
+        if name and installer.install(name):
+            print(_("{entry} no se puede instalar aquí, así que se usa otra versión.", entry=entry), flush=True)
+        else:
+            print(
+                mask(_("Se omite {entry}, que no se puede instalar aquí: {why}", entry=entry, why=reason)), flush=True
+            )
 
 
-def _read_declared_requirements() -> str:
-    """Return the requirements of `pyproject.toml`, one to a line. This Python may be too old to read TOML."""
-    program = "from comun.dependencies import read_requirements; print(*read_requirements(), sep='\\n')"
-    return subprocess.run([PYTHON, "-c", program], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=False).stdout
+class _UnverifiedInstaller:
+    """Installs entries that have no hash into `venv/`, with pip, or with uv where there is no pip."""
+
+    def __init__(self, lock: str, uv: str, parts: SplitRequirements) -> None:
+        python = inspect_python(str(PYTHON))
+        self._command = [str(PYTHON), "-m", "pip", "install", "--no-input", *COMMON_PIP_OPTIONS]
+        if python and not python.has_pip and shutil.which(uv):
+            self._command = [uv, "pip", "install", "--quiet", "--python", str(PYTHON)]
+        self._command += ["-c", _write_part("constraints", lock, parts.constraints)]
+        self._lock = lock
+        self._options = parts.options
+        self._errors = ""  # of the last attempt
+
+    @property
+    def reason(self) -> str:
+        """The last line of the last attempt's errors."""
+        return self._errors.strip().rpartition("\n")[2]
+
+    def install(self, *entries: str) -> bool:
+        """Return whether the entries were installed. Raises InstallationError if the index cannot be reached."""
+        command = [*self._command, "-r", _write_part("unverified", self._lock, self._options + "\n".join(entries))]
+        result = subprocess.run(command, cwd=ROOT, stderr=subprocess.PIPE, text=True, errors="replace", check=False)
+        self._errors = result.stderr
+        if result.returncode and UNREACHABLE_INDEX.search(self._errors):  # the next start must try again
+            raise self.make_error()
+        return result.returncode == 0
+
+    def make_error(self) -> InstallationError:
+        text = _("No se pudieron instalar esas líneas de {lock}; la causa está arriba.", lock=self._lock)
+        return InstallationError(mask(self._errors) + text)
 
 
 def _write_part(name: str, lock: str, text: str) -> str:
@@ -274,7 +310,7 @@ def _find_missing_wheel(pip_errors: str, lock: str) -> str | None:
     # pip says the same when it cannot read the index. It has then retried, or has not found even the lock's first
     # package, whose wheel serves every platform.
     packages = re.findall(r"^\w[\w.-]*", (ROOT / lock).read_text("utf-8"), re.MULTILINE)
-    is_index_unreadable = "Retrying" in pip_errors or unmatched[1] in packages[:1]
+    is_index_unreadable = UNREACHABLE_INDEX.search(pip_errors) or unmatched[1] in packages[:1]
     return None if is_index_unreadable else unmatched[1]
 
 

@@ -209,7 +209,7 @@ def copy_project(folder: Path) -> Path:
     ):
         shutil.copytree(ROOT / package, folder / package)
     shutil.copy(ROOT / "test_monitor.py", folder)
-    for name in ("pyproject.toml", "requirements.in", "requirements.txt", "celery_accounting"):
+    for name in ("pyproject.toml", "requirements.lock", "requirements.txt", "celery_accounting"):
         (folder / name).symlink_to(ROOT / name)
     return folder
 

@@ -35,6 +35,7 @@ def project(tmp_path: Path) -> Path:
     (tmp_path / "experimento" / "__main__.py").write_text(ENTER.format("make=True"))
     (tmp_path / "prueba.py").write_text(ENTER.format(""))
     (tmp_path / "requirements.txt").write_text("")
+    (tmp_path / "requirements.lock").write_text("")
     return tmp_path
 
 
@@ -84,7 +85,7 @@ def test_the_program_makes_its_environment_once_and_says_what_is_wrong_with_one_
     assert subprocess.run(elsewhere, cwd=project.parent, check=False).returncode == 0
     assert done.returncode == 69  # the list of packages is empty here
     assert re.search(
-        r"Faltan paquetes, .*: celery, .* Reinstálelos con: .*pip install -r .*requirements.txt", done.stderr
+        r"Faltan paquetes, .*: celery, .* Reinstálelos con: .*pip install -r .*requirements.lock", done.stderr
     )
     assert "Creando" not in bare(project, "-m", "experimento", "up").stderr
 

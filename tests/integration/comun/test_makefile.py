@@ -33,7 +33,8 @@ def project(tmp_path: Path) -> Path:
     if shutil.which("make") is None:
         missing("make is not installed")
     shutil.copy(ROOT / "Makefile", tmp_path)
-    (tmp_path / "requirements.txt").write_text(LOCK)  # the real one may have a student's packages
+    for name in ("requirements.txt", "requirements.lock"):
+        (tmp_path / name).write_text(LOCK)  # the real one may have a student's packages
     for name in ("celery_accounting", "experimento", "tools"):
         (tmp_path / name).symlink_to(ROOT / name)
     # The suite finds its root from installation.py, so that one is a copy.

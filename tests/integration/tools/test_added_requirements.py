@@ -1,5 +1,6 @@
 """A user's lines in `requirements.txt`, with the real pip, on a local index that is the only source of its packages."""
 
+import re
 import shutil
 import subprocess
 import sys
@@ -29,6 +30,7 @@ def project(tmp_path):
     (tmp_path / "pyproject.toml").write_text(f'[project]\nname = "{DISTRIBUTION}"\ndependencies = ["parcel>=1.0,<3"]\n')
     index = tmp_path / "index"
     (tmp_path / "requirements.txt").write_text(publish_wheel(index, "parcel", "parcel.py", "") + "    # via suite\n")
+    shutil.copy(tmp_path / "requirements.txt", tmp_path / "requirements.lock")
     for version in ("0.5", "2.0"):
         publish_wheel(index, "parcel", "parcel.py", "", version)
     publish_wheel(index, "breaker", "breaker.py", "", requirement="parcel")
@@ -77,32 +79,58 @@ def test_the_shipped_kind_of_file_is_installed_without_a_word_about_verification
     assert list_installed(project) == ["parcel-1.0"]
 
 
+FOREIGN_FREEZE = """\
+breaker==0.1
+-e git+file:///home/ana/project@0123abc#egg=experimento_de_disponibilidad
+# Editable install with no version control (helpers==1.0)
+-e c:\\users\\ana\\helpers
+Parcel==0.5
+private @ file:///home/ana/private
+pywin32==306
+"""
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_the_output_of_pip_freeze_is_installed(project, encoding):
-    (project / "requirements.txt").write_text("breaker==1.0\r\nparcel==1.0\r\n", encoding)
+def test_of_a_freeze_from_another_system_only_the_other_packages_that_fit_are_installed(project, encoding):
+    publish_wheel(project / "index", "private", "private.py", "")  # a stranger's
+    requirements = project / "requirements.txt"
+    requirements.write_text(FOREIGN_FREEZE, encoding, newline="\r\n")
+    content = requirements.read_bytes()
     result = install(project)
-    assert list_installed(project) == ["breaker-1.0", "parcel-1.0"], result.stderr
+    assert (result.returncode, list_installed(project)) == (0, ["breaker-1.0", "parcel-1.0"]), result.stderr
+    assert "breaker==0.1 no se puede instalar aquí" in result.stdout
+    assert re.findall(r"Se omite (\S+)", result.stdout) == ["-e", "private", "pywin32==306,"]
+    assert requirements.read_bytes() == content
+    assert install(project).stdout == ""
 
 
-def test_a_frozen_version_that_the_suite_refuses_replaces_nothing(project):
+@pytest.mark.parametrize("line", ["parcel==0.5", "parcel==2.0", "parcel @ file:///C:/conda/parcel/work", ""])
+def test_the_suites_own_packages_come_from_its_lock(project, line):
+    (project / "requirements.txt").write_text(f"{line}\n")
+    result = install(project)
+    assert list_installed(project) == ["parcel-1.0"], result.stderr
+    assert ("versiones fijadas" in result.stdout) == bool(line)
+
+
+def test_a_frozen_version_of_another_package_is_kept(project):
+    publish_wheel(project / "index", "breaker", "breaker.py", "", "2.0")
+    (project / "requirements.txt").write_text("breaker==1.0\nparcel==2.0\n")
     install(project)
-    (project / "requirements.txt").write_text("parcel==0.5\n")
-    assert "git checkout requirements.txt" in install(project).stderr
-    assert list_installed(project) == ["parcel-1.0"]
+    assert list_installed(project) == ["breaker-1.0", "parcel-1.0"]
 
 
-@pytest.mark.parametrize("added", [b"braker\n", b"parcel==2.0\n"])
-def test_a_line_that_cannot_be_installed_fails_each_time_and_keeps_the_locked_packages(project, added):
-    for result in (install(project, added), install(project)):
+def test_a_mistyped_name_fails_each_time_and_keeps_the_locked_packages(project):
+    for result in (install(project, b"braker\n"), install(project)):
         assert result.returncode == 1
         assert "No se pudieron instalar esas líneas" in result.stderr
     assert list_installed(project) == ["parcel-1.0"]
 
 
-def test_an_added_line_does_not_turn_off_the_check_of_the_hashes(project):
+def test_a_freeze_does_not_turn_off_the_check_of_the_hashes(project):
     with (project / "index/parcel/parcel-1.0-py3-none-any.whl").open("ab") as wheel:
         wheel.write(b"\0")
-    assert "DO NOT MATCH THE HASHES" in install(project, b"breaker\n").stderr
+    (project / "requirements.txt").write_text("breaker==1.0\nparcel==1.0\n")
+    assert "DO NOT MATCH THE HASHES" in install(project).stderr
     assert list_installed(project) == []
 
 
