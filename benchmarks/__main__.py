@@ -109,6 +109,7 @@ def main(
     \b
     naive    como lo escribe un tutorial: Celery por defecto, flask run, un mensaje por evento
     huey     la mejor alternativa: cada evento una tarea, Flask tras el mismo servidor
+    synced   huey con un broker que sincroniza cada escritura: un apagón no pierde lo que está en cola
     ceiling  Flask a secas tras el mismo servidor, sin cola: el límite de lo que pasa por Flask
     asgi     una aplicación ASGI mínima tras el mismo servidor: el límite del servidor
     suite    esta suite, con todas sus garantías

@@ -74,12 +74,14 @@ _HOOKED = ("hooked", "checks_per_second")
 RATIOS = (
     Ratio("Consultas/s, suite / naive", _SERVED, ("naive", "checks_per_second"), ((1, 40), (100, 120))),
     Ratio("Consultas/s, suite / huey", _SERVED, ("huey", "checks_per_second"), ((100, 21),)),
+    Ratio("Consultas/s, suite / synced", _SERVED, ("synced", "checks_per_second")),
     # Each against its own limit: `suite` skips Flask, `hooked` does not.
     Ratio("Consultas/s, suite / HTTP de asgi", _SERVED, ("asgi", "http_per_second")),
     Ratio("Consultas/s, hooked / HTTP de ceiling", _HOOKED, ("ceiling", "http_per_second")),
     Ratio("Consultas/s, hooked / suite", _HOOKED, _SERVED, ((100, 0.35),)),
     Ratio("CPU por consulta, naive / suite", ("naive", "cpu_per_1000"), _COST, ((100, 140),)),
     Ratio("CPU por consulta, huey / suite", ("huey", "cpu_per_1000"), _COST),
+    Ratio("CPU por consulta, synced / suite", ("synced", "cpu_per_1000"), _COST),
     # Against another checkout of the project.
     Ratio("Consultas/s, suite / beside", _SERVED, ("beside", "checks_per_second"), ((1, 0.95),)),
     Ratio("CPU por consulta, beside / suite", ("beside", "cpu_per_1000"), _COST),

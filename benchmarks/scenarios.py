@@ -59,7 +59,7 @@ class Shared:
 def side_by_side(names: Sequence[str], connections: int, plan: Plan, say: Say) -> Iterator[Figures]:
     """Run the same load on each contestant in every round, so that drift in the machine's speed cancels out."""
     wrk.require(connections)
-    if "huey" in names and not find_spec("huey"):
+    if {"huey", "synced"}.intersection(names) and not find_spec("huey"):
         raise BenchmarkFailed("Falta huey. «make bench» lo instala; o elija otros contendientes con --only.")
     for number in range(1, plan.rounds + 1):
         for name in names:

@@ -76,14 +76,15 @@ class Stand:
         """Start a Python module (`args` as after `python -m`) with this interpreter."""
         self.spawn(name, sys.executable, "-m", *args, env=env)
 
-    def broker(self) -> str:
+    def broker(self, *, is_synced: bool = False) -> str:
         """Start a Valkey server and return its URL.
 
-        Persistence is off. This favours the other contestants over the suite, whose broker keeps an append-only file.
+        If it `is_synced`, each write is on disk before its reply. Otherwise persistence is off, which favours the
+        other contestants over the suite.
         """
         port = free_port()
-        nothing = ("--save", "", "--appendonly", "no")
-        self.spawn("broker", str(find_binary()), "--bind", "127.0.0.1", "--port", str(port), *nothing)
+        persistence = ("--save", "", "--appendonly", "yes" if is_synced else "no", "--appendfsync", "always")
+        self.spawn("broker", str(find_binary()), "--bind", "127.0.0.1", "--port", str(port), *persistence)
         self.wait_for(lambda: _listens(port), "su broker", limit=10)
         return f"redis://127.0.0.1:{port}/0"
 

@@ -17,6 +17,7 @@ from monitor.serving.threads import THREADS
 CONTESTANTS = {  # name: module with `start(stand) -> Running`, which returns before the contestant is ready
     "naive": "benchmarks.contestants.naive",
     "huey": "benchmarks.contestants.peer",
+    "synced": "benchmarks.contestants.synced_peer",
     "ceiling": "benchmarks.contestants.ceiling",
     "asgi": "benchmarks.contestants.bare_asgi",
     "suite": "benchmarks.contestants.suite",

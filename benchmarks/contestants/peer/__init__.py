@@ -6,9 +6,9 @@ from benchmarks.stand import Stand, free_port
 ROLES = ("logs", "monitor", "platform", "callcenter")
 
 
-def start(stand: Stand) -> Running:
+def start(stand: Stand, *, is_synced: bool = False) -> Running:
     """Start broker, a consumer for each role and the API."""
-    env = {"BROKER_URL": stand.broker()}
+    env = {"BROKER_URL": stand.broker(is_synced=is_synced)}
     for role in ROLES:
         consumer = ("huey.bin.huey_consumer", f"{__name__}.flow.{role}", "--worker-type=thread", "--workers=4")
         stand.python(role, *consumer, "--no-periodic", "--quiet", env=env)
