@@ -14,11 +14,15 @@ import psutil
 import pytest
 from playwright.sync_api import sync_playwright
 
+from comun import store
 from comun.installation import ROOT
+from experimento.supervision.broker import find_binary
 from experimento.supervision.console.print_echo import BURST
+from experimento.supervision.running import read_supervised
+from tests.acceptance.test_six_terminals import SPAWN
 from tests.support.browser import find_browser
 from tests.support.edited_project import copied
-from tests.support.waiting import missing, wait_until
+from tests.support.waiting import free_port, missing, wait_until
 
 OTHER_SITE = """<!DOCTYPE html><iframe name="frame"></iframe>
 <a id="link" href="{url}">link</a> <a id="framed" href="{url}" target="frame">framed</a>"""
@@ -106,6 +110,102 @@ def test_in_a_browser_only_a_click_and_a_listed_front_end_make_a_check(project):
     assert "cors" not in project.output()
     assert project.stop() == 0  # this waits for every accepted check
     assert project.read("call_center_status.txt").count("\n") == 2
+
+
+def test_a_front_end_sends_the_token_with_flask_cors(project):
+    program = find_browser() or missing("no Chromium is installed")
+    token = "a-token-of-the-tests-own"  # noqa: S105
+    project.append("monitor/app.py", "from flask_cors import CORS\nCORS(app)")
+    project.env |= {"MONITOR_HOSTS": "mine.localhost", "MONITOR_TOKEN": token}
+    project.up()
+    script = """async ([url, token]) => {
+        const headers = {Authorization: `Bearer ${token}`};
+        try {
+            const {id} = await (await fetch(url, {headers})).json();
+            return (await (await fetch(`${url}/${id}`, {headers})).json()).id === id;
+        } catch { return false; }
+    }"""
+    with (
+        serve_page("") as port,
+        sync_playwright() as playwright,
+        closing(playwright.chromium.launch(executable_path=program)) as browser,
+    ):
+        page = browser.new_page()
+        for site, is_served in (("mine", True), ("other", False)):
+            page.goto(f"http://{site}.localhost:{port}/")
+            assert page.evaluate(script, [f"http://127.0.0.1:{project.port}/status", token]) is is_served
+    assert project.stop() == 0
+    assert project.read("call_center_status.txt").count("\n") == 1
+
+
+def test_a_navigation_that_is_not_marked_as_a_click_makes_its_check_through_a_link(project):
+    """Safari never sends `Sec-Fetch-User`, and Chromium omits it for a page's own redirection."""
+    program = find_browser() or missing("no Chromium is installed")
+    project.up()
+    url = f"http://127.0.0.1:{project.port}/status?wait=20"
+    with (
+        serve_page(f'<meta http-equiv="refresh" content="0; url={url}">') as port,
+        sync_playwright() as playwright,
+        closing(playwright.chromium.launch(executable_path=program)) as browser,
+    ):
+        page = browser.new_page(locale="es-CO")
+        page.goto(f"http://other.localhost:{port}/")
+        with page.expect_response(url) as response:
+            page.click("text=Hacer la consulta")
+        page.wait_for_selector("pre")
+        assert response.value.ok
+        assert '"hops"' in page.inner_text("pre")  # it has waited for the result
+    assert project.stop() == 0
+    assert project.read("call_center_status.txt").count("\n") == 1
+
+
+UNNAMED_TASK = """
+@celery.task
+def record():
+    print("ran", record.name, flush=True)
+
+from {package}.jobs import archive
+"""
+TASK_BESIDE = """
+from celery import shared_task
+from {package}.app import celery
+
+@shared_task
+def archive():
+    print("ran", archive.name, flush=True)
+"""
+
+
+@pytest.mark.parametrize(
+    ("package", "queue", "platform"),
+    [("monitor", "monitor", ""), ("plataforma_de_mensajes", "platform", SPAWN)],
+    ids=["Linux", "macOS"],
+)
+def test_a_task_without_a_name_runs_in_a_worker_that_was_started_in_its_folder(project, package, queue, platform):
+    project.append("platform_site/sitecustomize.py", platform)
+    project.env["PYTHONPATH"] = str(project.folder / "platform_site")
+    project.append(f"{package}/app.py", UNNAMED_TASK.format(package=package))
+    project.append(f"{package}/jobs.py", TASK_BESIDE.format(package=package))
+    port = free_port()
+    project.env["BROKER_URL"] = f"redis://127.0.0.1:{port}/0"
+    project.start("broker", f"{find_binary()} --bind 127.0.0.1 --port {port}")
+    project.wait_for("Ready to accept", "broker")
+    project.start("worker", f"celery -A app.celery worker -c1 -Q {queue}", package)
+    sent = project.run(f"python -c 'from {package}.app import archive, record; record.delay(); archive.delay()'")
+    assert sent.returncode == 0, sent.stderr
+    project.wait_for(f"ran {package}.app.record", "worker")
+    project.wait_for(f"ran {package}.jobs.archive", "worker")
+    project.stop("worker")
+
+
+def test_up_and_status_say_when_the_broker_refuses_writes(project):
+    project.up()
+    client = store.connect(read_supervised(project.folder / "var").store)
+    client.config_set("maxmemory", 1)
+    project.wait_for("El broker rechaza las escrituras (OOM)")
+    assert "El broker rechaza las escrituras (OOM)" in project.run("python -m experimento status").stdout
+    client.config_set("maxmemory", 0)
+    project.wait_for("El broker vuelve a admitir escrituras.")
 
 
 def test_the_terminal_shows_what_a_task_and_a_view_print_and_limits_a_flood(project):
