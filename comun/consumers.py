@@ -51,6 +51,8 @@ def find_write_refusal(client: redis.Redis) -> str:
             raise
         code = store.refusal(exc.__cause__)
         return code if code in _WRITE_REFUSALS else ""
+    except redis.exceptions.NoPermissionError:  # this user may only read, which says nothing about the workers' user
+        return ""
     return ""
 
 

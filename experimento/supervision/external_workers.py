@@ -28,9 +28,10 @@ MAX_NAME_LENGTH = 60  # maximum characters of a name read from the store
 def list_external_processes(suite: Running) -> dict[str, Process]:
     """Return the suite's processes that this supervisor did not start; none if the store is unreachable."""
     supervised_pids = {process.pid for process in suite.processes.values()}
-    state = "unknown" if read_write_refusal(suite) else "ready"
+    beats = _read_beats(suite)
+    state = "unknown" if beats and read_write_refusal(suite) else "ready"
     processes = {}
-    for beat in _read_beats(suite):
+    for beat in beats:
         is_local = beat["host"] == socket.gethostname()
         is_api_worker = beat["role"] == Role.API.id and Role.API.id in suite.processes  # a worker of the supervised API
         if is_local and (beat["pid"] in supervised_pids or is_api_worker or not is_alive(beat["pid"])):

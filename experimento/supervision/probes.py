@@ -62,11 +62,12 @@ class Probes:
 
     def broker_answers(self, _pid: int = 0) -> bool:
         """Return whether the broker answers PING, which it does once its data is loaded."""
-        with suppress(StoreUnavailable), store.translate_errors():
-            return bool(self._store.ping())
-        with suppress(StoreUnavailable):
-            return bool(find_write_refusal(self._store))  # a Redis that cannot save refuses PING too
-        return False
+        try:
+            with store.translate_errors():
+                return bool(self._store.ping())
+        except StoreUnavailable as exc:
+            # A Redis that cannot save its data answers PING with that error.
+            return isinstance(exc.__cause__, redis.ResponseError) and store.refusal(exc.__cause__) == "MISCONF"
 
     def trouble(self) -> str:
         """Return the address and error of the store or broker if one is unreachable, else ""."""
