@@ -120,14 +120,13 @@ def protect(
     find_refusal = refusal or make_guard(token=token, allow_public=allow_public)
 
     def refuse(environ: Environ) -> Response | None:
-        error = find_refusal(environ)
-        if error is None:
-            return None
-        if isinstance(error, UnconfirmedClick):
-            return _build_link_page(environ)
-        if isinstance(error, FrontEndPreflight):
-            return _admit_preflight()
-        raise error
+        if error := find_refusal(environ):
+            if isinstance(error, UnconfirmedClick):
+                return _build_link_page(environ)
+            if isinstance(error, FrontEndPreflight):
+                return _admit_preflight()
+            raise error
+        return None
 
     app.before_request_funcs.setdefault(None, []).insert(0, EnvironHook(refuse))
     app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
