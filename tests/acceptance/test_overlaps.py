@@ -81,7 +81,7 @@ LATE_WRITES = {  # each with a text of its report
 }
 UNHELD_VIEWS = {
     "delayed": "the task has a `countdown` or an `eta`",
-    "locked": "it may be waiting for the view's lock or transaction, or the web server's celery_accounting",
+    "locked": "it may be waiting for the view's lock or transaction",
     "awaited": "the view waits for the task before it writes",
 }
 
@@ -133,7 +133,7 @@ def test_an_overlap_is_judged_as_its_data_is(prove, case):
     assert proof.code == (Exit.NOT_MET if case.has_race else Exit.MET), proof.text
     assert all(truth == verdict for truth, verdict in compare_with_truth(proof.report, proof.truth)), proof.text
     assert len(rank_findings(proof.report)) == case.has_race
-    assert EXAMPLES[case] in proof.text
+    assert EXAMPLES[case] in (proof.text if case.has_race else proof.read_page())
 
 
 def test_only_a_table_with_overlaps_accepts_a_race(races):

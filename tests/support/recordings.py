@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from markupsafe import Markup
 
 from comun.i18n.language import use_language
 from experimento.diagnosis import history
 from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from experimento.diagnosis.replay import replay_proof
-from experimento.diagnosis.report.render import render_text
+from experimento.diagnosis.report.render import render_page, render_text
 from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys, read_proof, write_proof
 from experimento.system.reading import read_system
 from tests.support.accounted import ROOT
@@ -44,6 +45,12 @@ class ProofResult(NamedTuple):
     proof: StoredProof
     text: str  # in English, on one line
     truth: dict
+
+    def read_page(self) -> str:
+        """Return the words of the report's page, in English and on one line. Only the page lists harmless trials."""
+        with use_language("en"):
+            page = render_page(self.report, None)
+        return Markup(re.sub("</?code>", "`", page)).striptags()  # noqa: S704
 
 
 def mark_recorded(cases, *, but=(), ids=str):
