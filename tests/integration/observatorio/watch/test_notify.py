@@ -12,6 +12,7 @@ from types import SimpleNamespace
 import pytest
 
 from comun import store
+from comun.config.env_files import DONE_VARIABLE
 from comun.config.settings import Settings, isolate_environment
 from comun.store.lease import Lease
 from observatorio.watch.alerts import channels
@@ -113,7 +114,7 @@ def test_a_command_gets_none_of_the_secrets(tmp_path: Path, monkeypatch: pytest.
     script.write_text("import json, os, sys; json.dump(dict(os.environ), open(sys.argv[1], 'w'))")
     channels.run(f"'{sys.executable}' {script} {tmp_path}/entorno.json", ALERT)
     given = json.loads((tmp_path / "entorno.json").read_text())
-    assert set(given) - {"LC_CTYPE", "__CF_USER_TEXT_ENCODING"} <= {"PATH", "HOME", "LANG"}
+    assert set(given) - {"LC_CTYPE", "__CF_USER_TEXT_ENCODING"} <= {"PATH", "HOME", "LANG", DONE_VARIABLE}
     assert given["LANG"] == "C.UTF-8"
 
 
