@@ -41,7 +41,9 @@ list_supervised = partial(list_supervised_processes, settings.var_dir, settings.
 calls = TargetCalls(bus.store)  # the calls of scheduled jobs to `/heartbeat/NAME`
 code_watch = CodeWatch(bus.store, Role.API)  # reports an error in an edited route, with its line
 # Tells the panel that the API lives. Its first call also starts the API's background work.
-beat = heartbeat.make_server_callback(bus.store, Role.API.id, code_watch.start, intake_files.start_accepting)
+beat = heartbeat.make_server_callback(
+    bus.store, Role.API.id, code_watch.start, intake_files.start_accepting, fields=intake_files.beat_fields
+)
 refusal = make_guard(
     token=settings.monitor_token,
     allow_public=settings.monitor_allow_public,

@@ -98,14 +98,16 @@ def start(
     return make_loop(client, role, done, in_hand=in_hand, queues=queues, fields=fields).start()
 
 
-def make_server_callback(client: redis.Redis, role: str, *on_start: Callable[[], object]) -> Callable[[object], object]:
+def make_server_callback(
+    client: redis.Redis, role: str, *on_start: Callable[[], object], fields: Mapping[str, str] | None = None
+) -> Callable[[object], object]:
     """Return a callback that a web server calls with the port of each request. The first call starts the heartbeat.
 
     By then the server has forked, and only a request reveals its port. That call also runs `on_start`.
     """
     port = None
     begun = False
-    loop = make_loop(client, role, lambda: 0, port=lambda: port, after=Listener(client).note)
+    loop = make_loop(client, role, lambda: 0, port=lambda: port, after=Listener(client).note, fields=fields)
 
     def beat(asked: object) -> None:
         nonlocal port, begun
@@ -206,6 +208,8 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
         entries.parse_time(beat[time_])
     for word in ("role", "host"):
         beat[word] = entries.parse_text(beat[word])
+    for word in ("var_dir", "disk_failure"):  # only an API has them
+        beat[word] = entries.parse_text(beat.get(word, ""))
     beat["port"] = _parse_port(beat.get("port"))
     beat["targets"] = None if beat.get("targets") is None else entries.parse_text(beat["targets"])
     failing = beat.setdefault("failing", {})

@@ -34,6 +34,7 @@ FOLDER = "intake"  # in VAR_DIR
 VERSION = 1  # PRAGMA user_version
 SWEEP_PERIOD = 0.5  # seconds
 _SELECT_GROUPS = "SELECT number, ids FROM groups ORDER BY number"
+_FILE_ERRORS = (OSError, sqlite3.Error, formats.NewerFormat)
 Group = str  # the ids that were accepted in one write, separated by spaces
 
 
@@ -143,7 +144,8 @@ class IntakeFiles:
         self._own: IntakeFile | None = None
         self._claiming = threading.Lock()
         self._sweeping = threading.Lock()
-        self._has_failed = False  # the latest attempt to save a group
+        # For the API's heartbeat. `disk_failure` is why the latest write failed, or "" if it did not.
+        self.beat_fields = {"var_dir": str(settings.var_dir.resolve()), "disk_failure": ""}
 
     def start(self) -> None:
         """Sweep from now on, and a last time at exit, so that a graceful stop leaves no ended check behind."""
@@ -152,7 +154,7 @@ class IntakeFiles:
 
     def start_accepting(self) -> None:
         """Start in an API process. Its lock file shows `verify` that this VAR_DIR is an API's."""
-        with suppress(OSError):  # each request then gets the cause
+        with suppress(FilesUnavailable), self._report_failure():  # each request then gets the cause
             self._claim_own()
         self.start()
 
@@ -162,11 +164,9 @@ class IntakeFiles:
 
         Only one thread may call this. Raises FilesUnavailable.
         """
-        self._has_failed = True
-        with _translate_errors():
+        with self._report_failure():
             file = self._claim_own()
             file.add(" ".join(ids))
-        self._has_failed = False
         try:
             yield
         except BaseException:
@@ -177,16 +177,17 @@ class IntakeFiles:
 
     def check(self) -> None:
         """Raise FilesUnavailable if the latest group could not be saved, and the disk still takes no write."""
-        if self._has_failed:
-            with _translate_errors():
+        if self.beat_fields["disk_failure"]:
+            with self._report_failure():
                 self._claim_own().test_write()
-            self._has_failed = False
 
     def sweep(self) -> None:
         """Write again the groups that the store has lost, and delete those that have ended.
 
         Raises StoreUnavailable or FilesUnavailable.
         """
+        with suppress(FilesUnavailable):  # the heartbeat reports it; this notices a recovery without a request
+            self.check()
         with self._sweeping, _translate_errors():
             own = self._own
             if own:
@@ -197,6 +198,17 @@ class IntakeFiles:
                         self._sweep_file(left)
                     finally:
                         left.release()
+
+    @contextmanager
+    def _report_failure(self) -> Iterator[None]:
+        """Put the outcome of a write in the heartbeat. Raises FilesUnavailable."""
+        with _translate_errors():
+            try:
+                yield
+            except _FILE_ERRORS as exc:
+                self.beat_fields["disk_failure"] = _describe_cause(exc)
+                raise
+        self.beat_fields["disk_failure"] = ""
 
     def _sweep_file(self, file: IntakeFile) -> None:
         groups = file.read_groups()
@@ -302,8 +314,12 @@ def _translate_errors() -> Iterator[None]:
     message = N_("no se puede guardar la consulta en VAR_DIR: {why}")
     try:
         yield
-    except OSError as exc:
-        raise FilesUnavailable(message.format(why=reason(exc))) from exc
-    except (sqlite3.Error, formats.NewerFormat) as exc:
-        is_full = getattr(exc, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
-        raise FilesUnavailable(message.format(why=_(WORDS[errno.ENOSPC]) if is_full else exc)) from exc
+    except _FILE_ERRORS as exc:
+        raise FilesUnavailable(message.format(why=_describe_cause(exc))) from exc
+
+
+def _describe_cause(exc: Exception) -> str:
+    if isinstance(exc, OSError):
+        return reason(exc)
+    is_full = getattr(exc, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
+    return _(WORDS[errno.ENOSPC]) if is_full else str(exc)

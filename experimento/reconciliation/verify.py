@@ -46,7 +46,7 @@ def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
     notes = list(evidence.notes)
     if len(missing):
         notes.append(_("La API guarda en VAR_DIR consultas que el broker ha perdido. Arránquela, y las reenviará."))
-    if saved_ids is None or _has_remote_api(client):
+    if saved_ids is None or _has_api_elsewhere(client, settings.var_dir):
         text = _(
             "No se ve en VAR_DIR={var_dir} el archivo de consultas aceptadas de cada API, así que no se sabe si falta "
             "alguna que el broker haya perdido. Con --ids se comprueban las que usted indique.",
@@ -71,9 +71,12 @@ def _wait_for_writes(
     return suspects
 
 
-def _has_remote_api(client: redis.Redis) -> bool:
-    beats = heartbeat.filter_running(heartbeat.read_beats(client).values(), time.time())
-    return any(beat["role"] == Role.API.id and beat["host"] != socket.gethostname() for beat in beats)
+def _has_api_elsewhere(client: redis.Redis, var_dir: Path) -> bool:
+    """Return whether an API runs on another host, or has left a heartbeat that names another VAR_DIR."""
+    beats = [beat for beat in heartbeat.read_beats(client).values() if beat["role"] == Role.API.id]
+    hosts = {beat["host"] for beat in heartbeat.filter_running(beats, time.time())}
+    folders = {beat["var_dir"] for beat in beats if beat["var_dir"]}
+    return bool(hosts - {socket.gethostname()} or folders - {str(var_dir.resolve())})
 
 
 def reconcile_suite(suite: Running, ids: Iterable[str]) -> ReconciliationReport:

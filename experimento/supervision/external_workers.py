@@ -122,7 +122,16 @@ def read_services(suite: Running) -> list[service_states.ServiceReport]:
 
 def list_problems(suite: Running) -> list[str]:
     """Return what keeps the suite from answering checks, with the cures."""
-    return describe_problems(read_consumers(suite), read_errors(suite), suite.processes, read_services(suite))
+    problems = describe_problems(read_consumers(suite), read_errors(suite), suite.processes, read_services(suite))
+    return [*_describe_disk_failures(suite), *problems]
+
+
+def _describe_disk_failures(suite: Running) -> list[str]:
+    failures = {beat["var_dir"]: beat["disk_failure"] for beat in _read_beats(suite) if beat["disk_failure"]}
+    return [
+        _("La API responde 503, porque no puede guardar las consultas en {folder}: {why}", folder=folder, why=_(why))
+        for folder, why in failures.items()
+    ]
 
 
 def _is_local(beat: dict[str, Any]) -> bool:

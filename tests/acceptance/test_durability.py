@@ -174,6 +174,22 @@ def test_two_apis_lose_nothing_however_a_plain_redis_forgets(plain_redis, launch
         plain_redis.client.flushall()
         wait_for_more(accepted, 50)
     assert_each_has_one_line(suite, accepted, second_api)
+    notes = json.loads(suite.run("verify", "--format", "json").stdout)["notes"]
+    assert "archivo de consultas aceptadas" in notes[-1]
+
+
+def test_status_names_a_folder_that_takes_no_check_until_it_does(launch_suite):
+    suite = launch_suite().wait_ready()
+    folder = suite.var_dir / "intake"
+    ask(suite)
+    folder.rename(folder.with_name("moved"))
+    folder.touch()
+    assert requests.get(f"{suite.url}/status", timeout=60).status_code == 503
+
+    wait_until(lambda: "La API responde 503" in suite.run("status").stdout, 60)
+    assert suite.run("status", "--check").returncode == Exit.UNAVAILABLE
+    folder.unlink()
+    wait_until(lambda: suite.run("status", "--check").returncode == Exit.MET, 60)
 
 
 def test_verify_reports_what_the_store_forgot_until_the_api_starts(plain_redis, launch_suite, tmp_path):
