@@ -7,6 +7,7 @@ import shlex
 import signal
 import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 import requests
@@ -221,11 +222,13 @@ def test_a_broker_that_stops_half_way_or_is_missing_is_named(room):
     assert "La API del monitor no llega a su broker" in room.read_status()
 
 
-def test_checks_that_a_restarted_broker_forgot_are_not_met_by_acceptance(room):
+def test_checks_that_both_the_broker_and_the_api_lost_are_not_met_by_acceptance(room):
     room.open("broker", "api")
     room.type("test", "test_monitor", *LOAD, "--runs", str(room.directory / "runs"))
     wait_until(lambda: "no tiene consumidor" in room.output("test"), 90)
     room.kill("broker")
+    for path in Path(room.env["VAR_DIR"], "intake").glob("*.sqlite3*"):
+        path.unlink(missing_ok=True)
     room.open("broker")
     assert room.wait("test") == Exit.INCONCLUSIVE, room.output("test")
     assert "Desconocidas para el monitor 400" in room.output("test")
