@@ -62,7 +62,7 @@ def parse(command, words, parent=None):
 
 def test_every_documented_command_line_is_accepted(tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(FIXTURES / LAST / "samples", tmp_path / "samples"))
-    for name in ("experiment.toml", "mine.toml"):  # the files that the lines name
+    for name in ("experiment.toml", "mine.toml", "voting.toml"):  # the files that the lines name
         shutil.copy(EXAMPLE, name)
     shutil.copytree(Path(EXAMPLE).parent, "shop")
     Path("examples/replicas").mkdir(parents=True, exist_ok=True)
