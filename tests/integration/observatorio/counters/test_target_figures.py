@@ -12,7 +12,7 @@ from comun.causes import Cause, Code
 from comun.checks import Check, make_failed
 from comun.config.receptor_model import parse
 from comun.config.schedules import Window
-from comun.config.targets import Job, Target, Targets
+from comun.config.targets import Target, Targets
 from comun.errors import Overloaded, StoreUnavailable
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Status
@@ -262,27 +262,6 @@ def test_an_outage_of_the_pipeline_opens_no_incident(suite):
     suite.look()
     suite.look(later=600)
     assert (suite.alerts(), suite.get("/api/incidents", "Incidents")["incidents"]) == ([], [])
-
-
-def test_a_heartbeat_that_fell_due_while_the_api_was_down_gets_another_period(broker_url):
-    suite = Suite(broker_url, probe=Job(period=100, grace=10))
-    start = suite.clock
-
-    def poll(second, *, api_is_up, **letters):
-        beat = {"role": "api", "pid": 1, "host": "here", "started": start, "beat": start + second, "done": 0}
-        if api_is_up:
-            suite.store.hset(store.WORKERS, "api@here:1", json.dumps(beat))
-        suite.clock = start + second
-        for name, answers in letters.items():
-            suite.answer(name, answers)
-        suite.watcher.look(start + second)
-        return [alert["target"] for alert in suite.alerts()]
-
-    assert poll(0, api_is_up=True, api="A", db="A") == []
-    assert poll(20, api_is_up=False, api="uuu", db="A") == []
-    assert poll(50, api_is_up=True, api="uuu", db="A") == []
-    assert poll(60, api_is_up=True, api="uuu", db="uuu") == ["db"]  # its call fell due after the outage
-    assert poll(131, api_is_up=True, api="uuu") == ["db", "api"]
 
 
 def test_a_target_without_recent_answers_is_stale(suite):

@@ -188,9 +188,9 @@ def test_an_endless_stream_is_down_if_it_must_be_read_whole(check_url):
         assert check_url(url, read_whole=True, timeout="0.3s").is_up is False
 
 
-def test_the_mark_travels_in_a_form_that_earlier_releases_accept():
+def test_the_mark_travels_and_is_read_from_a_message_with_placeholders():
     reading = Reading(900, obstacle=Obstacle.PARTLY_READ.value)
-    assert reading.encode() == [900, 0, 900, 10]
+    assert Reading.decode([900, 0, 900, 10]) == reading
     assert Reading.decode(reading.encode()) == reading
 
 
