@@ -208,7 +208,7 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
         entries.parse_time(beat[time_])
     for word in ("role", "host"):
         beat[word] = entries.parse_text(beat[word])
-    for word in ("var_dir", "disk_failure"):  # only an API has them
+    for word in ("var_dir", "folder_token", "disk_failure"):  # only an API has them
         beat[word] = entries.parse_text(beat.get(word, ""))
     beat["port"] = _parse_port(beat.get("port"))
     beat["targets"] = None if beat.get("targets") is None else entries.parse_text(beat["targets"])

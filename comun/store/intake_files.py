@@ -3,19 +3,27 @@
 Each API process appends its groups of ids to an *intake file* of its own, a SQLite database in VAR_DIR/intake. The
 write that puts a group in the outbox also leaves a marker for it in the store. A store that has lost the marker has
 lost that write too, so the group is written again. A group with a marker and no id in the outbox has ended.
+
+Each folder also has a note of every other API's folder, so that `verify` knows of them after the store has forgotten.
 """
 
-import atexit
 import errno
 import hashlib
 import itertools
+import json
 import logging
 import os
+import secrets
 import sqlite3
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
+from multiprocessing.util import Finalize
 from pathlib import Path
+from typing import NamedTuple
+
+import redis
 
 from comun import files, formats
 from comun.checks import Check, make_requested
@@ -25,7 +33,7 @@ from comun.errors import FilesUnavailable, MalformedMessage, SuiteError
 from comun.i18n.language import N_, _
 from comun.ids import parse_id
 from comun.reasons import WORDS, reason
-from comun.store import Command
+from comun.store import Command, heartbeat
 from comun.store.outbox import GroupState, Outbox
 from comun.store.retry import start_periodic
 
@@ -33,9 +41,21 @@ log = logging.getLogger(__name__)
 FOLDER = "intake"  # in VAR_DIR
 VERSION = 1  # PRAGMA user_version
 SWEEP_PERIOD = 0.5  # seconds
+_EXIT_WAIT = 2.0  # seconds that an exiting API waits for its checks to end
 _SELECT_GROUPS = "SELECT number, ids FROM groups ORDER BY number"
 _FILE_ERRORS = (OSError, sqlite3.Error, formats.NewerFormat)
 Group = str  # the ids that were accepted in one write, separated by spaces
+
+
+class ApiFolder(NamedTuple):
+    """The VAR_DIR of an API. Containers share paths and change names, so a random token in the folder identifies it."""
+
+    token: str
+    host: str
+    var_dir: str
+
+    def is_at(self, var_dir: Path) -> bool:
+        return os.path.exists(var_dir / FOLDER / f"{self.token}.id")  # noqa: PTH110 - this never raises
 
 
 class IntakeFile:
@@ -133,24 +153,26 @@ class IntakeFiles:
     """The intake files of one store: this process's own, and those that ended processes have left."""
 
     def __init__(
-        self, settings: Settings, outbox: Outbox, count_accepted: Callable[[Sequence[Check]], Sequence[Command]]
+        self, settings: Settings, client: redis.Redis, count_accepted: Callable[[Sequence[Check]], Sequence[Command]]
     ) -> None:
         """`count_accepted` returns the commands that count checks: a store that lost them has lost their count too."""
         self._folder = settings.var_dir.absolute() / FOLDER
         self._prefix = _identify_store(settings.var_dir, settings.store)
         self._grace = int(settings.resend_grace * 1e6)
-        self._outbox = outbox
+        self._client = client
+        self._outbox = Outbox(client, settings.store_replicas)
         self._count_accepted = count_accepted
         self._own: IntakeFile | None = None
         self._claiming = threading.Lock()
         self._sweeping = threading.Lock()
         # For the API's heartbeat. `disk_failure` is why the latest write failed, or "" if it did not.
-        self.beat_fields = {"var_dir": str(settings.var_dir.resolve()), "disk_failure": ""}
+        self.beat_fields = {"var_dir": str(settings.var_dir.resolve()), "folder_token": "", "disk_failure": ""}
 
     def start(self) -> None:
         """Sweep from now on, and a last time at exit, so that a graceful stop leaves no ended check behind."""
         start_periodic(SWEEP_PERIOD, self.sweep, name="intake-files")
-        atexit.register(self._sweep_at_exit, os.getpid())
+        # granian's workers skip `atexit`. This runs in them too, and in no forked child.
+        Finalize(None, self._sweep_at_exit, exitpriority=0)
 
     def start_accepting(self) -> None:
         """Start in an API process. Its lock file shows `verify` that this VAR_DIR is an API's."""
@@ -198,6 +220,16 @@ class IntakeFiles:
                         self._sweep_file(left)
                     finally:
                         left.release()
+            self._note_other_folders()
+
+    def _note_other_folders(self) -> None:
+        if not self._folder.is_dir():  # no API has run here, which `verify` says
+            return
+        for folder in _read_beating_folders(self._client):
+            path = self._folder / f"{self._prefix}-{folder.token}.peer"
+            if not folder.is_at(self._folder.parent) and not path.exists():
+                files.replace(path, json.dumps(folder._asdict()))
+                files.sync_directory(self._folder)
 
     @contextmanager
     def _report_failure(self) -> Iterator[None]:
@@ -227,9 +259,13 @@ class IntakeFiles:
             file.delete_groups(ended)  # first: a group that outlived its marker would count as lost
             self._outbox.unmark(list(ended.values()))
 
-    def _sweep_at_exit(self, pid: int) -> None:
-        if pid == os.getpid():  # forked children inherit this exit handler
-            with suppress(SuiteError):
+    def _sweep_at_exit(self) -> None:
+        """Wait briefly for this API's checks to end. One that ended later would return if the store were emptied."""
+        deadline = time.monotonic() + _EXIT_WAIT
+        with suppress(SuiteError, *_FILE_ERRORS):
+            self.sweep()
+            while self._own and self._own.read_groups() and time.monotonic() < deadline:
+                time.sleep(0.05)
                 self.sweep()
 
     def _claim_own(self) -> IntakeFile:
@@ -242,6 +278,7 @@ class IntakeFiles:
             numbers = itertools.count(1)
             while self._own is None:
                 files.make_synced_directory(self._folder)
+                self.beat_fields["folder_token"] = _identify_folder(self._folder)
                 self._own = IntakeFile.claim(self._folder / f"{self._prefix}-{next(numbers)}.lock")
             return self._own
 
@@ -267,6 +304,37 @@ def read_saved_ids(var_dir: Path, store_url: str) -> list[str] | None:
             if path.exists():  # an empty one is deleted
                 raise FilesUnavailable(f"{path}: {exc}") from exc
     return ids
+
+
+def list_other_folders(var_dir: Path, store_url: str, client: redis.Redis) -> list[ApiFolder]:
+    """Return the other VAR_DIRs in which an API of this store runs or has run. Raises StoreUnavailable."""
+    folders = _read_beating_folders(client)
+    for path in (var_dir / FOLDER).glob(f"{_identify_store(var_dir, store_url)}-*.peer"):
+        try:
+            noted = files.read_json(path)
+            folders.append(ApiFolder(*(str(noted[field]) for field in ApiFolder._fields)))
+        except (OSError, ValueError, LookupError, TypeError):  # damaged, but it still shows that the folder existed
+            folders.append(ApiFolder(path.stem.partition("-")[2], "?", "?"))
+    by_token = {folder.token: folder for folder in reversed(folders)}
+    return [folder for folder in by_token.values() if not folder.is_at(var_dir)]
+
+
+def _read_beating_folders(client: redis.Redis) -> list[ApiFolder]:
+    beats = heartbeat.read_beats(client).values()
+    return [
+        ApiFolder(beat["folder_token"], beat["host"], beat["var_dir"])
+        for beat in beats
+        if beat["folder_token"].isalnum()  # it becomes part of a file name
+    ]
+
+
+def _identify_folder(folder: Path) -> str:
+    """Return a folder's token. Processes that start together may each make one, and all are valid."""
+    for path in folder.glob("*.id"):
+        return path.stem
+    token = secrets.token_hex(8)
+    files.open_bytes(folder / f"{token}.id", "ab").close()
+    return token
 
 
 def _identify_store(var_dir: Path, store_url: str) -> str:

@@ -1,22 +1,18 @@
 """Entry points that reconcile a log directory with the outbox, for `verify` and for every run."""
 
-import socket
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import redis
 
 from comun import store
 from comun.config.settings import Settings
 from comun.i18n.language import _
-from comun.messages import Role, Status
-from comun.store import heartbeat
-from comun.store.intake_files import SWEEP_PERIOD, read_saved_ids
+from comun.messages import Status
+from comun.store.intake_files import FOLDER, SWEEP_PERIOD, list_other_folders, read_saved_ids
 from comun.store.outbox import Outbox
 from experimento.reconciliation.evidence import SuiteSnapshot
 from experimento.reconciliation.findings import ReconciliationReport
@@ -36,21 +32,37 @@ def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
     """
     client = store.connect(suite.store, timeout=10)
     read_outbox = Outbox(client).all_ids
-    read_saved = partial(read_saved_ids, settings.var_dir, suite.store)
+    others = list_other_folders(settings.var_dir, suite.store, client)
+    unseen = [folder for folder in others if not folder.is_at(Path(folder.var_dir))]
+    var_dirs = [settings.var_dir, *(Path(folder.var_dir) for folder in others if folder not in unseen)]
+
+    def read_saved() -> list[str]:
+        return [check_id for var_dir in var_dirs for check_id in read_saved_ids(var_dir, suite.store) or ()]
+
     saved_ids = read_saved()  # first, because a check goes from there to the outbox, and on to the ledger
     evidence = _take_evidence(suite.logs_dir, read_outbox)
 
-    saved = IdColumns.from_texts(check_id for check_id in saved_ids or () if check_id > evidence.cut.up_to)
+    saved = IdColumns.from_texts(check_id for check_id in saved_ids if check_id > evidence.cut.up_to)
     untraced = saved.subset(~evidence.pending.holds(saved) & ~evidence.rows.ids.holds(saved))
     missing = _wait_for_writes(untraced, read_saved, read_outbox, settings.accept_timeout)
     notes = list(evidence.notes)
     if len(missing):
         notes.append(_("La API guarda en VAR_DIR consultas que el broker ha perdido. Arránquela, y las reenviará."))
-    if saved_ids is None or _has_api_elsewhere(client, settings.var_dir):
+    if read_saved_ids(settings.var_dir, suite.store) is None:
         text = _(
             "No se ve en VAR_DIR={var_dir} el archivo de consultas aceptadas de cada API, así que no se sabe si falta "
             "alguna que el broker haya perdido. Con --ids se comprueban las que usted indique.",
             var_dir=settings.var_dir,
+        )
+        notes.append(text)
+    for folder in unseen:
+        peer_note = settings.var_dir / FOLDER / f"*-{folder.token}.peer"
+        text = _(
+            "No se ve el archivo de consultas aceptadas de la API de {host}, en {var_dir}, así que no se sabe si falta "
+            "alguna suya. Ejecute verify allí. Si esa API ya no existe, borre {note}.",
+            host=folder.host,
+            var_dir=folder.var_dir,
+            note=peer_note,
         )
         notes.append(text)
     return reconcile(replace(evidence, missing=missing, notes=tuple(notes)))
@@ -58,7 +70,7 @@ def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
 
 def _wait_for_writes(
     suspects: IdColumns,
-    read_saved: Callable[[], list[str] | None],
+    read_saved: Callable[[], list[str]],
     read_outbox: Callable[[], list[str]],
     timeout: float,
 ) -> IdColumns:
@@ -67,16 +79,8 @@ def _wait_for_writes(
     while len(suspects) and time.monotonic() < deadline:
         time.sleep(_POLL_PAUSE)
         suspects = suspects.subset(~IdColumns.from_texts(read_outbox()).holds(suspects))
-        suspects = suspects.subset(IdColumns.from_texts(read_saved() or ()).holds(suspects))
+        suspects = suspects.subset(IdColumns.from_texts(read_saved()).holds(suspects))
     return suspects
-
-
-def _has_api_elsewhere(client: redis.Redis, var_dir: Path) -> bool:
-    """Return whether an API runs on another host, or has left a heartbeat that names another VAR_DIR."""
-    beats = [beat for beat in heartbeat.read_beats(client).values() if beat["role"] == Role.API.id]
-    hosts = {beat["host"] for beat in heartbeat.filter_running(beats, time.time())}
-    folders = {beat["var_dir"] for beat in beats if beat["var_dir"]}
-    return bool(hosts - {socket.gethostname()} or folders - {str(var_dir.resolve())})
 
 
 def reconcile_suite(suite: Running, ids: Iterable[str]) -> ReconciliationReport:

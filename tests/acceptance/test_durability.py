@@ -174,8 +174,38 @@ def test_two_apis_lose_nothing_however_a_plain_redis_forgets(plain_redis, launch
         plain_redis.client.flushall()
         wait_for_more(accepted, 50)
     assert_each_has_one_line(suite, accepted, second_api)
+
+
+@pytest.mark.slow
+def test_verify_knows_of_a_dead_api_that_the_store_has_forgotten(plain_redis, launch_suite, tmp_path):
+    suite = launch_suite(BROKER_URL=plain_redis.url, **QUICK).wait_ready()
+    second_api = launch_suite(options=["api"], BROKER_URL=plain_redis.url, **QUICK).wait_ready()
+    assert_each_has_one_line(suite, [ask(second_api)], second_api)
+    wait_until(lambda: list(suite.var_dir.glob("intake/*.peer")), 30)
+    for name in ("platform", "logs"):
+        psutil.Process(suite.pid(name)).suspend()
+    for _ in range(5):
+        ask(second_api)
+    kill_at_once(second_api)
+    kill_at_once(suite)
+    plain_redis.kill_and_start()
+
+    verified = suite.run("verify", "--format", "json", MONITOR_ACCEPT_TIMEOUT="0.1")
+    assert (verified.returncode, json.loads(verified.stdout)["lost_checks"]) == (Exit.BROKEN, 5)
+    (second_api.var_dir / "intake").rename(tmp_path / "on-another-machine")
     notes = json.loads(suite.run("verify", "--format", "json").stdout)["notes"]
-    assert "archivo de consultas aceptadas" in notes[-1]
+    assert str(second_api.var_dir) in notes[-1]
+
+
+@pytest.mark.slow
+def test_an_api_that_stops_before_the_other_roles_keeps_no_check_that_they_then_answer(plain_redis, launch_suite):
+    suite = launch_suite(BROKER_URL=plain_redis.url, **QUICK).wait_ready()
+    second_api = launch_suite(options=["api"], BROKER_URL=plain_redis.url, **QUICK).wait_ready()
+    with loading(second_api) as accepted:
+        wait_for_more(accepted, 100)
+        assert second_api.interrupt() == Exit.MET
+    assert read_saved_ids(second_api.var_dir, plain_redis.url) == []
+    assert_each_has_one_line(suite, accepted, second_api)
 
 
 def test_status_names_a_folder_that_takes_no_check_until_it_does(launch_suite):

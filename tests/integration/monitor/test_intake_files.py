@@ -41,7 +41,7 @@ class Api:
         self.figures = CounterStore(self.client)
         tally = Tally(self.figures)
         self.results = Results(self.client, tally)
-        self.files = IntakeFiles(settings, self.outbox, tally.accepted)
+        self.files = IntakeFiles(settings, self.client, tally.accepted)
         self.intake = Intake(settings, bus, self.outbox, tally, self.files)
         self.ledger = Ledger(settings.logs_dir, self.outbox.in_flight, overrule=self.outbox.replace_results)
 
