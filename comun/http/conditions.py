@@ -111,7 +111,7 @@ def check_body(conditions: Conditions, body: bytes, timeout: float = MATCH_TIMEO
             return Cause(Code.BODY, f'body_contains "{fragment}"')
     if pattern := conditions.body_matches:
         try:
-            if not _compile_with_timeout(pattern).search(text, timeout=timeout, concurrent=True):
+            if not compile_with_timeout(pattern).search(text, timeout=timeout, concurrent=True):
                 return Cause(Code.BODY, f'body_matches "{pattern.pattern}"')
         except TimeoutError:
             return Cause(Code.BODY, f'body_matches > {timeout:g} s CPU: "{pattern.pattern}"')
@@ -134,7 +134,7 @@ def check_certificate(conditions: Conditions, seconds_left: float) -> Cause | No
 
 
 @lru_cache(maxsize=1_024)
-def _compile_with_timeout(pattern: re.Pattern[str]) -> Any:
+def compile_with_timeout(pattern: re.Pattern[str]) -> Any:
     """Compile a pattern again with an engine that takes a timeout, and that releases the GIL while it searches."""
     import regex  # noqa: PLC0415 only a process that has a pattern pays its memory
 

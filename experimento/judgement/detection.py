@@ -27,6 +27,7 @@ BUFFERED = N_(
 )
 _OBSTACLES: Mapping[ObstacleCode, str] = {
     "unreadable": N_("no se pudo leer el monitor: {detail}"),
+    "gap": N_("pudieron perderse líneas: {detail}"),
     "unmatched": N_("nada coincidió nunca con la condición de caída de [monitor]; lo último que se leyó: {detail}"),
     "unmatched_up": N_("nada coincidió nunca con «up» de [monitor]; lo último que se leyó: {detail}"),
     "no_up": N_("[monitor] no tiene «up», así que no se ve la recuperación"),

@@ -31,6 +31,7 @@ ObstacleCode = Literal[
     "refuted",  # the remaining repetitions could not have changed the verdict
     "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
+    "gap",  # the alarm or the fault may be among lines that were not read; the detail says why
     # Only for the faults that a system makes itself:
     "no_fault",  # no line matched `line`; the detail is the last one
     "no_alarm",  # like "unmatched"
@@ -72,6 +73,7 @@ class Repetition(TypedDict):
     failure: Sighting
     recovery: Sighting  # if the fault ended before its undo, `start` and `end` enclose that moment instead
     ended: NotRequired[Integer]  # the monitor and the service had recovered, or the wait for that was over
+    id: NotRequired[Text]  # of an own fault that was paired by id, without secrets
 
 
 class FalseAlarm(TypedDict):
@@ -79,12 +81,13 @@ class FalseAlarm(TypedDict):
 
     at: Integer
     cleared: Integer | None
+    id: NotRequired[Text]  # as in `Repetition`
 
 
 class OwnFaults(TypedDict):
     """How the faults that a system makes itself were read. Each is a repetition whose end is unknown."""
 
-    source: Text  # the key of `[[fault]]` that was read: "log" or "command"
+    source: Text  # the key of `[[fault]]` that was read: "log", "command" or "sql"
     name: Text  # its path or program, without secrets
     watched: Integer  # the time in which faults counted
     lines: Integer  # of those faults; one fault may have several
@@ -100,7 +103,7 @@ class Observations(TypedDict):
     """The content of `detection.json`."""
 
     fault: Text
-    source: Text  # the key of `[monitor]` that was read: "log", "command", "url" or "target"; or else "panel"
+    source: Text  # the key of `[monitor]` that was read: "log", "command", "sql", "url" or "target"; or "panel"
     monitor: Text  # its path, program, URL, target or process name, without secrets
     seed: Integer
     spread: Integer  # each wait is uniform between 0 and this

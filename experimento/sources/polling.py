@@ -1,0 +1,121 @@
+"""Sources that list all their entries at each reading, such as a query or a command that ends."""
+
+import threading
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
+
+from comun.errors import SuiteError
+from comun.i18n.language import _, get_text
+from experimento.sources import Clock, Entry, Gap, Reading, Source, skip_earlier
+
+
+class Listing(NamedTuple):
+    """Everything that a source has at one moment."""
+
+    entries: Sequence[str]
+    unfinished: str = ""  # a last line without an ending
+
+
+class PolledSource:
+    """The entries that each listing has and the previous one lacked. Equal ones are compared by their count."""
+
+    def __init__(self, fetch: Callable[[], Listing], now: Clock, close: Callable[[], None] = lambda: None) -> None:
+        """`fetch` raises SuiteError. `close` interrupts it, from another thread."""
+        self.close = close
+        self._fetch = fetch
+        self._now = now
+        self._until = now()
+        self._previous: Counter[str] | None = None
+        self._unfinished: Entry | None = None
+        self._earlier_line: Entry | None = None  # the unfinished line from before the first reading
+
+    def read_earlier(self) -> list[str]:
+        started = self._now()
+        listing = self._fetch()
+        self._until = started
+        self._previous = Counter(listing.entries)
+        if not listing.unfinished:
+            return list(listing.entries)
+        self._unfinished = self._earlier_line = Entry(listing.unfinished, started, started)
+        return [*listing.entries, listing.unfinished]
+
+    def read(self) -> Reading:
+        started = self._now()
+        try:
+            if self._previous is None:
+                gap = skip_earlier(self, self._until, self._now)
+                return Reading(self._until, gaps=[gap])
+            listing = self._fetch()
+        except SuiteError as exc:
+            return Reading(self._until, unfinished=self._get_unfinished(), problem=get_text(exc))
+        since, now = self._until, self._now()
+        self._until = started
+
+        counts = Counter(listing.entries)
+        # `tail -n 20` shows no sign of the lines that passed through it between two readings.
+        has_moved_on = self._previous and self._previous.keys().isdisjoint(counts)
+        gaps = [Gap(since, now, _("una lectura no conserva nada de la anterior"))] if has_moved_on else []
+        new_texts = [] if counts == self._previous else _list_last(listing.entries, counts - self._previous)
+        self._previous = counts
+        entries = [Entry(text, since, now) for text in new_texts]
+
+        waiting = self._unfinished
+        if waiting and waiting.text in new_texts:  # it has got its ending, and is as old as its text
+            del entries[new_texts.index(waiting.text)]
+            entries = entries if waiting is self._earlier_line else [waiting, *entries]
+            waiting = None
+        if waiting is None or waiting.text != listing.unfinished:
+            self._unfinished = Entry(listing.unfinished, since, now) if listing.unfinished else None
+        return Reading(started, entries, gaps, self._get_unfinished())
+
+    def _get_unfinished(self) -> Entry | None:
+        return None if self._unfinished is self._earlier_line else self._unfinished
+
+
+def _list_last(texts: Sequence[str], counts: Counter[str]) -> list[str]:
+    """Return, in their order, as many of the last occurrences of each text as `counts` says."""
+    chosen = []
+    for text in reversed(texts):
+        if counts.get(text):
+            counts[text] -= 1
+            chosen.append(text)
+    return chosen[::-1]
+
+
+class BackgroundSource:
+    """Reads a slow source in a thread, so that `read` returns at once and delays no other source."""
+
+    def __init__(self, source: Source, now: Clock, pause: float) -> None:
+        """The source rests `pause` seconds after each reading, or for as long as that took."""
+        self._source = source
+        self._now = now
+        self._pause = pause
+        self._readings = deque[Reading]()  # append and popleft are thread-safe
+        self._latest = Reading(now())
+        self._stopping = threading.Event()
+        self._thread = threading.Thread(target=self._poll, daemon=True)
+
+    def read_earlier(self) -> Iterable[str]:
+        return self._source.read_earlier()
+
+    def read(self) -> Reading:
+        if self._thread.ident is None:
+            self._thread.start()
+        entries: list[Entry] = []
+        gaps: list[Gap] = []
+        while self._readings:
+            self._latest = self._readings.popleft()
+            entries += self._latest.entries
+            gaps += self._latest.gaps
+        return self._latest._replace(entries=entries, gaps=gaps)
+
+    def close(self) -> None:
+        self._stopping.set()
+        self._source.close()
+
+    def _poll(self) -> None:
+        while not self._stopping.is_set():
+            started = self._now()
+            self._readings.append(self._source.read())
+            self._stopping.wait(max(self._pause, (self._now() - started) / 1e6))
