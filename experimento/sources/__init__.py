@@ -40,6 +40,7 @@ class Reading(NamedTuple):
     # The last line, while it has no ending. `done 12` may become `done 120`, so it counts only if it stays to the end.
     unfinished: Entry | None = None
     problem: str = ""  # why the source cannot be read now
+    is_missing: bool = False  # the problem is only that its file does not exist, so it is empty
 
 
 class Source(Protocol):

@@ -4,7 +4,6 @@ import subprocess
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
 from contextlib import closing, suppress
 from pathlib import Path
 from queue import Empty, Full, Queue
@@ -23,6 +22,7 @@ from experimento.sources.polling import Listing
 TIMEOUT = 60.0  # seconds for the whole output of a command that ends
 _REPLAY = 2.0  # seconds in which a command may print old lines, as `tail -f` does
 _SILENT_WAIT = 5.0  # seconds that a command which has printed nothing gets to end
+_MOST_EARLIER = 100_000  # of those lines that are kept
 _BLOCK = 1 << 16  # bytes of one read from a pipe
 _MOST_BLOCKS = 4_096  # that wait to be taken; after that the command waits
 _PAUSE = 0.005  # seconds
@@ -149,7 +149,8 @@ class FollowedCommand:
         self._started = time.monotonic()
         self._lines = LineSplitter()
         self._last_line = ""
-        self._earlier: list[str] | None = None
+        self._earlier = deque[str](maxlen=_MOST_EARLIER)
+        self._has_read_earlier = False
         self._earlier_line = self._lines.unfinished
         self._process = _Process(command, folder)
 
@@ -159,30 +160,30 @@ class FollowedCommand:
 
     def is_listing(self) -> bool:
         """Return whether the command exits with 0 in its first moments, so that it has to be run for each reading."""
-        self._wait_for_earlier()
+        self._collect_earlier()
         return self._process.has_ended and self._process.popen.returncode == 0
 
-    def read_earlier(self) -> Iterator[str]:
-        """Yield what it prints in its first moments."""
-        yield from self._wait_for_earlier()
-        self._earlier = []
+    def read_earlier(self) -> list[str]:
+        """Return what it prints in its first moments, and until now."""
+        self._collect_earlier()
+        self._has_read_earlier = True
+        self._earlier_line = self._lines.unfinished
+        return [*self._earlier, *([self._earlier_line.text] if self._earlier_line else [])]
 
     def read(self) -> Reading:
-        self._wait_for_earlier()
+        if not self._has_read_earlier:
+            self.read_earlier()
         return self._read()
 
     def close(self) -> None:
         self._process.close()
 
-    def _wait_for_earlier(self) -> list[str]:
-        if self._earlier is None:
-            earlier = deque[str](maxlen=100_000)
-            while not self._process.has_ended and time.monotonic() < self._started + self._choose_wait():
-                earlier.extend(entry.text for entry in self._read(_PAUSE).entries)
-                time.sleep(_PAUSE)
-            self._earlier_line = self._lines.unfinished
-            self._earlier = [*earlier, *([self._earlier_line.text] if self._earlier_line else [])]
-        return self._earlier
+    def _collect_earlier(self) -> None:
+        while True:
+            self._earlier.extend(entry.text for entry in self._read(_PAUSE).entries)
+            if self._process.has_ended or time.monotonic() >= self._started + self._choose_wait():
+                return
+            time.sleep(_PAUSE)
 
     def _choose_wait(self) -> float:
         return _REPLAY if self._last_line or self.has_exited else _SILENT_WAIT

@@ -1,6 +1,5 @@
 """Follow a file that may be missing, rotated, emptied, trimmed or replaced, and read only its new bytes."""
 
-import math
 import os
 import stat
 import sys
@@ -22,8 +21,8 @@ from experimento.sources.lines import LineSplitter
 _CHUNK = MIB  # bytes of one file in one reading
 _FINGERPRINT = 256  # bytes before the read position that must stay the same
 _MOST_OPEN = 4  # the file, and rotated ones to which a writer may still append
-_REWRITE_TIME = 250_000  # microseconds after a file's first bytes in which it may still be filled with old lines
-_REWRITE_BLOCK = 4_096  # bytes of old lines in one reading, which show that the filling goes on
+_REWRITE_TIME = 250_000  # microseconds in which a file that starts anew may still be filled with old lines
+_REWRITE_LINES = 3  # so many at once may be old lines even if they come later
 
 
 class LogFile:
@@ -78,9 +77,10 @@ class LogFile:
                 entries += self._read_file(file, gaps)
         except OSError as exc:
             return Reading(self._until, entries, gaps, problem=describe_error(exc))
-        if not any(file.is_behind for file in self._files) and not (problem and os.path.lexists(self._path)):
+        is_missing = bool(problem) and not os.path.lexists(self._path)
+        if (is_missing or not problem) and not any(file.is_behind for file in self._files):
             self._until = started
-        return Reading(self._until, entries, gaps, self._get_unfinished(), problem)
+        return Reading(self._until, entries, gaps, self._get_unfinished(), problem, is_missing)
 
     def close(self) -> None:
         while self._files:
@@ -106,7 +106,7 @@ class LogFile:
         earlier_inodes = self._neighbours
         self._open_current()
         current = self._files[-1]
-        current.may_repeat_until = math.inf
+        current.starts_anew = True
         previous.is_newly_replaced = True
         # After two rotations between readings, a file that was never opened lies beside this one.
         earlier_inodes |= {file.status.st_ino for file in self._files}
@@ -129,25 +129,31 @@ class LogFile:
             file.start_over()
             data = file.read_new_bytes() or b""
         now = self._now()
-        if data:
-            file.grew_at = now
-            file.may_repeat_until = now + _REWRITE_TIME if file.may_repeat_until == math.inf else file.may_repeat_until
+        if file.starts_anew and now > file.may_repeat_until:
+            file.replaced_after = self._until
+        if file.starts_anew or (file.may_be_refilled and data.count(b"\n") >= _REWRITE_LINES):
+            file.may_repeat_until = now + _REWRITE_TIME
+        file.may_be_refilled = not data and (file.starts_anew or file.may_be_refilled)
+        file.starts_anew = False
+        file.grew_at = now if data else file.grew_at
 
-        entries = file.lines.feed(data, self._until, now)
+        # A line that is unknown may still be a copy, of one that came just before the file started anew.
+        earliest = file.replaced_after if now <= file.may_repeat_until else self._until
+        entries = file.lines.feed(data, earliest, now)
         if entries and file.starts_in_line:
             file.starts_in_line = False
             first = entries.pop(0)
             self._known.append(hash(first.text))
-            gaps.append(Gap(first.earliest, first.latest, _("una línea de {path} quedó cortada", path=self._path)))
+            gaps.append(Gap(first.earliest, first.latest, _("una línea de {path} quedó cortada", path=self._path.name)))
         if entries and entries[0].latest <= file.may_repeat_until:
             new_entries = self._drop_known(entries, file.may_repeat_until)
             if len(new_entries) < len(entries):
                 gaps.append(self._make_gap(entries[0].earliest))
-            is_being_filled = len(data) >= _REWRITE_BLOCK and entries[-1] not in new_entries[-1:]
-            if is_being_filled:
-                file.may_repeat_until = math.inf  # as before its first bytes
+            file.may_be_refilled = entries[-1] not in new_entries[-1:]  # the old lines have not ended yet
             entries = new_entries
         self._known.extend(hash(entry.text) for entry in entries)
+        if data and (line := file.lines.unfinished) and self._is_repeated(line, file):
+            gaps.append(self._make_gap(line.earliest))
 
         if file.is_newly_replaced:
             file.is_newly_replaced = False
@@ -162,7 +168,7 @@ class LogFile:
         self._known.append(hash(line.text))
         return [self._make_gap(line.earliest)]
 
-    def _drop_known(self, entries: Sequence[Entry], until: float) -> list[Entry]:
+    def _drop_known(self, entries: Sequence[Entry], until: int) -> list[Entry]:
         are_known = np.isin([hash(entry.text) for entry in entries], self._known)
         return [line for line, is_known in zip(entries, are_known, strict=True) if line.latest > until or not is_known]
 
@@ -174,7 +180,7 @@ class LogFile:
         return None if line is None or self._is_repeated(line, self._files[-1]) else line
 
     def _make_gap(self, start: int) -> Gap:
-        return Gap(start, self._now(), _("el archivo {path} se rotó, se vació o se recortó", path=self._path))
+        return Gap(start, self._now(), _("el archivo {path} se rotó, se vació o se recortó", path=self._path.name))
 
 
 class _OpenFile:
@@ -186,19 +192,30 @@ class _OpenFile:
             raise OSError(0, _("no es un archivo normal"), str(path))
         self._file = _open_shared(path)
         self._history = history
-        self.status = os.fstat(self._file.fileno())
-        self.may_repeat_until: float = -1  # lines up to this time may be old ones; infinite until the next bytes come
+        self.starts_anew = False  # it takes the place of what was read, and has not been read itself
+        self.replaced_after = 0  # the last reading before that
+        self.may_repeat_until = -1  # lines up to this time may be old ones
+        self.may_be_refilled = False  # so may its next lines, if many come at once
         self.grew_at = 0
         self.is_behind = False  # the last reading did not reach the end
         self.is_newly_replaced = False
         self._seek_start()
+
+    def _seek_start(self) -> None:
+        self.status = os.fstat(self._file.fileno())
+        size = self.status.st_size
+        self._position = 0 if self._history is None else max(0, size - self._history) // 4 * 4  # whole characters
+        self._tail = b""
+        self._file.seek(0)
+        self.lines = LineSplitter(self._file.read(_FINGERPRINT) if self._position else b"")
+        self.starts_in_line = self._position > 0  # so the next line is not a whole one
 
     def start_over(self) -> None:
         """Read the file again from its start, which may have old lines or the end of the unfinished one."""
         was_in_line = self.lines.unfinished is not None
         self._seek_start()
         self.starts_in_line |= was_in_line
-        self.may_repeat_until = math.inf
+        self.starts_anew = True
 
     def read_new_bytes(self) -> bytes | None:
         """Return the next bytes; None if those before them have changed. Raises OSError."""
@@ -206,11 +223,18 @@ class _OpenFile:
         data = self._file.read(len(self._tail) + _CHUNK)
         if not data.startswith(self._tail):
             return None
+        if not data and self._was_emptied_again():
+            return None
         new_data = data[len(self._tail) :]
         self._position += len(new_data)
         self._tail = data[-_FINGERPRINT:]
         self.is_behind = len(new_data) == _CHUNK
         return new_data
+
+    def _was_emptied_again(self) -> bool:
+        """Return whether a file that was empty has changed, and yet is empty."""
+        previous, self.status = self.status, os.fstat(self._file.fileno())
+        return previous.st_size == self.status.st_size == 0 and previous.st_mtime_ns != self.status.st_mtime_ns
 
     def read_to_end(self, now: int) -> Iterator[list[str]]:
         """Yield the lines that the file had when it was opened, in blocks. The last may lack its ending."""
@@ -221,7 +245,7 @@ class _OpenFile:
         self.starts_in_line = bool(unfinished)
         if unfinished:
             self.lines.unfinished = Entry(unfinished, now, now)
-            self.may_repeat_until = now
+            self.replaced_after = self.may_repeat_until = now
             yield [unfinished]
 
     def read_mtime(self) -> int:
@@ -229,14 +253,6 @@ class _OpenFile:
 
     def close(self) -> None:
         self._file.close()
-
-    def _seek_start(self) -> None:
-        size = os.fstat(self._file.fileno()).st_size
-        self._position = 0 if self._history is None else max(0, size - self._history) // 4 * 4  # whole characters
-        self._tail: bytes = b""
-        self._file.seek(0)
-        self.lines: LineSplitter = LineSplitter(self._file.read(_FINGERPRINT) if self._position else b"")
-        self.starts_in_line = self._position > 0  # so the next line is not a whole one
 
 
 def _list_neighbours(path: Path) -> Iterator[os.stat_result]:

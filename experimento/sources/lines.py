@@ -2,6 +2,7 @@
 
 import codecs
 import re
+import time
 from typing import cast
 
 from comun.errors import ConfigurationError
@@ -13,6 +14,8 @@ from comun.inputs.text_reader import END_OF_FILE, LINE_LIMIT, finish_lines, make
 from experimento.sources import Entry
 
 PATTERN_TIMEOUT = 1.0  # seconds of CPU for one line
+_SLOW_SEARCH = 0.05  # seconds; a pattern is also refused once such searches have taken `_SLOW_TOTAL` and half the time
+_SLOW_TOTAL = 5.0
 _LONG_LINE = 1_000  # characters from which a search lets other threads run; switching costs more than a short one
 _MARK_LENGTH = 4  # bytes of the longest byte order mark
 
@@ -30,27 +33,38 @@ class LinePattern:
         self._pattern = compile_with_timeout(re.compile(pattern))
         self.groups: int = self._pattern.groups
         self.has_id = "id" in self._pattern.groupindex
+        self._created = time.perf_counter()
+        self._slow_time = 0.0
 
     def search(self, line: str) -> re.Match[str] | None:
         """Search a line without its colours, unless the pattern needs them. Raises SlowPattern."""
         return ("\x1b" in line and self._search(strip_colours(line))) or self._search(line)
 
     def _search(self, line: str) -> re.Match[str] | None:
+        started = time.perf_counter()
         try:
             match = self._pattern.search(line, concurrent=len(line) > _LONG_LINE, timeout=PATTERN_TIMEOUT)
         except TimeoutError:
-            message = _(
-                "{key}: la expresión «{pattern}» tardó más de 1 s en una línea de {n} caracteres. Empiécela con ^, "
-                "con un texto fijo o con \\b, y no anide repeticiones",
-                key=self._key,
-                pattern=self._pattern.pattern,
-                n=count(len(line)),
-            )
-            raise SlowPattern(message) from None
+            raise self._make_error(line) from None
+        if (seconds := time.perf_counter() - started) > _SLOW_SEARCH:
+            self._slow_time += seconds
+            if self._slow_time > max(_SLOW_TOTAL, (started - self._created) / 2):
+                raise self._make_error(line)
         return cast("re.Match[str] | None", match)
+
+    def _make_error(self, line: str) -> SlowPattern:
+        message = _(
+            "{key}: la expresión «{pattern}» es demasiado lenta para una línea de {n} caracteres. Empiécela con ^, "
+            "con un texto fijo o con \\b, y no anide repeticiones",
+            key=self._key,
+            pattern=self._pattern.pattern,
+            n=count(len(line)),
+        )
+        return SlowPattern(message)
 
 
 def strip_colours(line: str) -> str:
+    """Return a line without terminal colours and zero-width marks."""
     return INVISIBLE.sub("", line)
 
 

@@ -1,0 +1,137 @@
+"""What every source promises, against the record of a seeded writer."""
+
+from collections import Counter
+from contextlib import closing
+
+import pytest
+
+from experimento.sources.command import EndingCommand, FollowedCommand
+from experimento.sources.file import LogFile
+from experimento.sources.lines import LinePattern, SlowPattern
+from experimento.sources.polling import Listing, PolledSource
+from experimento.sources.sql import list_rows
+from tests.support.seeded_writer import HARMLESS, ROTATIONS, FileWriter, TableWriter
+from tests.support.seeds import read_seeds
+from tests.support.waiting import wait_until
+
+
+def open_file(writer):
+    return LogFile(writer.path, writer.now)
+
+
+def open_command(writer):
+    command = EndingCommand("cat done.log 2>/dev/null || true", writer.folder, "cat", lists_errors=True)
+    return PolledSource(command.fetch, writer.now, command.close)
+
+
+def open_table(writer):
+    def fetch():
+        rows = list_rows(writer.database, "SELECT id FROM done WHERE id IN :ids", writer.folder, during_load=True)
+        return Listing([text for (text,) in rows])
+
+    return PolledSource(fetch, writer.now)
+
+
+KINDS = {
+    "file": (FileWriter, open_file),
+    "rotated file": (lambda folder, seed: FileWriter(folder, seed, 3 * HARMLESS + ROTATIONS), open_file),
+    "command": (FileWriter, open_command),
+    "table": (TableWriter, open_table),
+}
+
+
+def check_promises(kind, seed, folder, steps):
+    make_writer, open_source = KINDS[kind]
+    writer = make_writer(folder, seed)
+    for _line in range(writer.draw.choice([0, 1, 40])):
+        writer.write()
+    old_texts = [text for text, _time in writer.record]
+    with closing(open_source(writer)) as source:
+        assert list(source.read_earlier()) == old_texts
+        readings = []
+        for _step in range(steps):
+            writer.act(lambda: readings.append(source.read()))
+            if writer.draw.random() < 0.6:
+                readings.append(source.read())
+        readings.append(source.read())
+
+    entries = [entry for reading in readings for entry in reading.entries]
+    entries += [readings[-1].unfinished] if readings[-1].unfinished else []
+    gaps = [gap for reading in readings for gap in reading.gaps]
+    unread = writer.record[len(old_texts) :]
+
+    def is_in_gap(line):
+        return any(gap.overlaps(line[1], line[1]) for gap in gaps)
+
+    for entry in entries:  # it is whole, new, within its times, and read once
+        written = [
+            (text, time) for text, time in unread if text == entry.text and entry.earliest <= time <= entry.latest
+        ]
+        assert written, entry
+        unread.remove(min(written, key=is_in_gap))
+    assert all(map(is_in_gap, unread))
+    if kind != "rotated file":
+        assert unread == []
+    return len(entries)
+
+
+@pytest.mark.parametrize(
+    ("kind", "seeds", "steps"), [("file", 10, 100), ("rotated file", 60, 100), ("command", 3, 30), ("table", 2, 30)]
+)
+def test_each_new_entry_is_read_once_or_lies_in_a_gap(kind, seeds, steps, tmp_path_factory):
+    counts = [check_promises(kind, seed, tmp_path_factory.mktemp("writer"), steps) for seed in range(seeds)]
+    assert sum(counts) > seeds * steps / 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("seed", read_seeds("100-299"))
+def test_the_promises_hold_for_many_writers(kind, seed, tmp_path):
+    assert check_promises(kind, seed, tmp_path, 150)
+
+
+def test_a_followed_command_gives_whole_lines_and_none_of_its_replay(tmp_path):
+    writer = FileWriter(tmp_path, 1)
+    writer.write()
+    entries = []
+    with closing(FollowedCommand("tail -n +1 -s 0.01 -f done.log", tmp_path, "tail", writer.now)) as source:
+        assert (source.is_listing(), source.read_earlier()) == (False, ["done 1"])
+        for _step in range(100):
+            writer.act(lambda: entries.extend(source.read().entries))
+        writer.write("end")
+        writer.write("after the end")
+        wait_until(lambda: entries.extend(source.read().entries) or "end" in [entry.text for entry in entries], 30)
+    texts = [entry.text for entry in entries if entry.text != "after the end"]
+    assert texts == [text for text, _time in writer.record[1:-1]]
+
+
+def test_a_file_that_could_not_be_read_before_the_run_has_a_gap_and_no_old_line(tmp_path):
+    writer = FileWriter(tmp_path, 0)
+    writer.path.mkdir()
+    with closing(open_file(writer)) as source:
+        assert source.read().problem
+        writer.path.rmdir()
+        writer.write()
+        reading = source.read()
+    ((_text, written_at),) = writer.record
+    assert (reading.entries, reading.gaps[0].overlaps(written_at, written_at)) == ([], True)
+
+
+def test_an_emptied_log_keeps_counting_lines_with_the_same_text(tmp_path):
+    writer = FileWriter(tmp_path, 0)
+    seen = Counter()
+    with closing(open_file(writer)) as source:
+        list(source.read_earlier())
+        for _alarm in range(5):
+            writer.write("alarm")
+            seen.update(entry.text for entry in source.read().entries)
+            writer.empty()
+            source.read()
+            writer.time += 500_000
+    assert seen == {"alarm": 5}
+
+
+@pytest.mark.slow
+def test_a_slow_pattern_is_refused_by_its_name():
+    with pytest.raises(SlowPattern, match=r"^\[monitor\] down: .*done"):
+        LinePattern("[monitor] down", r"(\w+) done").search("a1" * 500_000 + " ; done")
