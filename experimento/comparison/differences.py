@@ -28,7 +28,7 @@ _LONGEST = 100  # characters of a value
 _CONTEXT = 30  # characters that a shortened value keeps before its first difference
 _MODEL = "RECEPTOR_MODEL"
 _AVAILABILITY = "RECEPTOR_AVAILABILITY"
-_MONITOR_SOURCE_KEYS = ("monitor.log", "monitor.command", "monitor.url", "monitor.target")
+_MONITOR_SOURCE_KEYS = ("monitor.log", "monitor.command", "monitor.database", "monitor.url", "monitor.target")
 _REQUEST_FILE_KEYS = ("put.body_file", "put.files", "put.parts", "setup.body_file", "setup.files", "setup.parts")
 # The program of a command, or the script that it gives to an interpreter.
 _SCRIPT = re.compile(

@@ -34,13 +34,13 @@ _ROWS = (
     (KeyClass.TEST, "app.", "ignore longest"),
     (KeyClass.SYSTEM, "app.", "broker transport_options ssl consumer_timeout"),
     (KeyClass.NONE, "app.", "prefix journals ignore_effects errors overlaps lost_work long_tasks brief_tasks treat_as"),
-    (KeyClass.TEST, "fault.", "inject undo log command line component confirm_url confirm_command"),
+    (KeyClass.TEST, "fault.", "inject undo log command sql database line component confirm_url confirm_command"),
     (KeyClass.NONE, "fault.", "name recovers"),
     (KeyClass.TARGET, "process.", "pid_file command cwd unit container part stop kill wrapper grace"),
     (KeyClass.SYSTEM, "process.", "start exec"),
     (KeyClass.NONE, "process.", "name start_timeout sigterm"),
-    (KeyClass.SYSTEM, "monitor.", "log command url target period"),
-    (KeyClass.MONITOR, "monitor.", "down up status where headers poll"),
+    (KeyClass.SYSTEM, "monitor.", "log command database url target period"),
+    (KeyClass.MONITOR, "monitor.", "sql down up status where headers poll"),
     (KeyClass.TEST, "monitor.", "timeout"),  # it decides what is a miss
     (KeyClass.NONE, "monitor.", "repeat"),
     # The suite's settings.

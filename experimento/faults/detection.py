@@ -16,12 +16,11 @@ from urllib.parse import quote
 from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from comun.reasons import describe_error
 from comun.store import heartbeat
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad, RepeatPlan
-from experimento.faults.observers import Source
-from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
+from experimento.faults.observers import MonitorView
+from experimento.faults.observers.log import Log, MonitorLog, StatePatterns, open_log
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.url import StateUrl, SuiteTarget
@@ -167,7 +166,7 @@ def run_detection(
     monitor = resolve_monitor(scope, fault)
     requests = LiveRequests(folder)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
-    with closing(_choose_source(monitor, scope, fault, repeat)) as source, ThreadPoolExecutor(1) as pool:
+    with closing(_choose_source(monitor, scope, fault, repeat, now)) as source, ThreadPoolExecutor(1) as pool:
         observations = create_observations(fault, repeat, monitor, source)
         started = now()
         repetitions = observations["repetitions"]
@@ -261,6 +260,7 @@ def resolve_monitor(scope: FaultScope, fault: Fault) -> Monitor:
             **{key: fill_component(getattr(monitor, key)) for key in ("log", "command", "target")},
             **{key: getattr(monitor, key).replace(COMPONENT, re.escape(fault.component)) for key in ("down", "up")},
             "url": monitor.url.replace(COMPONENT, quote(fault.component, safe="")),
+            "sql": monitor.sql.replace(COMPONENT, fault.component.replace("'", "''")),
             "where": where,
         }
     )
@@ -269,13 +269,15 @@ def resolve_monitor(scope: FaultScope, fault: Fault) -> Monitor:
 def describe_missing_monitor(file: object) -> str:
     """Return the error message for an experiment file without `[monitor]`."""
     return _(
-        "Para medir la detección, {file} necesita una tabla [monitor] con log, command, url o target "
+        "Para medir la detección, {file} necesita una tabla [monitor] con log, command, sql, url o target "
         "(docs/es/faults.md).",
         file=file,
     )
 
 
-def _choose_source(monitor: Monitor, scope: FaultScope, fault: Fault, repeat: RepeatPlan) -> Source:
+def _choose_source(
+    monitor: Monitor, scope: FaultScope, fault: Fault, repeat: RepeatPlan, now: Callable[[], int]
+) -> MonitorView:
     """Start reading the monitor, or the panel for a fault of the suite's own processes. Raises SuiteError.
 
     The call center's incidents are about its answers. None opens for a dead log manager or service, and one opens for
@@ -283,31 +285,21 @@ def _choose_source(monitor: Monitor, scope: FaultScope, fault: Fault, repeat: Re
     """
     if scope.system is None and fault.process and not repeat.reads_incidents:
         return SuitePanel(_find_monitor_api(scope), fault.process)
-    return open_source(monitor, scope)
+    return open_source(monitor, scope, now)
 
 
 def _find_monitor_api(scope: FaultScope) -> MonitorApi:
     return MonitorApi.at(get_running_suite(scope.settings).url, scope.settings)
 
 
-def open_source(monitor: Monitor, scope: FaultScope, patterns: StatePatterns | None = None) -> Source:
-    """Start reading a monitor. `patterns` replace those of its log. Raises SuiteError."""
+def open_source(monitor: Monitor, scope: FaultScope, now: Callable[[], int]) -> MonitorView:
+    """Start reading a monitor. Raises SuiteError."""
     if monitor.target or scope.system is None:
         return SuiteTarget(_find_monitor_api(scope), monitor.target)
     if monitor.url:
         return StateUrl(monitor)
-    patterns = patterns or StatePatterns(monitor.down, monitor.up)
-    return open_log(monitor.log, monitor.command, scope.system.folder, patterns)
-
-
-def open_log(log: str, command: str, folder: Path, patterns: StatePatterns) -> Source:
-    """Start following a file or, without one, a command. Raises SuiteError."""
-    if log:
-        return MonitorLogFile(folder / log, patterns, log)
-    try:
-        return LogCommand(command, folder, patterns)
-    except OSError as exc:
-        raise SuiteError(describe_error(exc)) from exc
+    log = open_log(monitor, scope.system.folder, now, monitor.poll)
+    return MonitorLog(log, StatePatterns(monitor.down, monitor.up), now)
 
 
 def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool | None, str]:
@@ -317,9 +309,10 @@ def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[b
     faults = [fault for fault in faults if not fault.is_own]
     if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
+    now = MonotonicClock().now
     try:
-        with closing(open_source(resolve_monitor(scope, faults[0]), scope)) as source:
-            observer = StateObserver(source, MonotonicClock().now)
+        with closing(open_source(resolve_monitor(scope, faults[0]), scope, now)) as source:
+            observer = StateObserver(source, now)
             observer.poll()
             time.sleep(seconds)
             observer.poll()
@@ -334,9 +327,11 @@ def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[b
     return _describe_readable_source(source, observer)
 
 
-def _describe_readable_source(source: Source, observer: StateObserver) -> tuple[bool | None, str]:
+def _describe_readable_source(source: MonitorView, observer: StateObserver) -> tuple[bool | None, str]:
     """Doubt a log in which no line says "up". Its monitor may have died with "Address already in use"."""
-    is_log = isinstance(source, MonitorLogFile | LogCommand)
+    is_log = isinstance(source, MonitorLog)
+    if isinstance(source, MonitorLog) and (doubt := source.log.doubt_emptiness()):
+        return None, f"{source.name}: {doubt}"
     if is_log and observer.shows_up and observer.last_text and not observer.has_said_up:
         doubt = _("aún no coincide ninguna línea; la última: {line}", line=observer.last_text)
         return None, f"{source.name}: {doubt}"
@@ -354,7 +349,7 @@ def _find_missing_key(scope: FaultScope, faults: Sequence[Fault]) -> str:
     return next(filter(None, (missing[fault.component] for fault in expected)), "")
 
 
-def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, source: Source) -> Observations:
+def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, source: MonitorView | Log) -> Observations:
     """Return the record of an experiment that has not started yet. Raises SuiteError."""
     times = choose_timing(repeat, source.period() if isinstance(source, SuiteTarget | SuitePanel) else None)
     return {

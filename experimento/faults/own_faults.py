@@ -1,9 +1,8 @@
 """Watch the faults that a system makes itself, and store them as the repetitions of a detection experiment."""
 
-import re
 import time
 from bisect import bisect_right
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
@@ -13,20 +12,35 @@ from comun import files
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.faults.catalogue import Fault
-from experimento.faults.detection import create_observations, open_log, open_source, resolve_monitor
+from experimento.faults.detection import create_observations, open_source, resolve_monitor
 from experimento.faults.experiment import RepeatPlan
-from experimento.faults.observers import SHOWN
-from experimento.faults.observers.arrivals import ArrivalObserver, Matches, WholeLines
-from experimento.faults.observers.log import LogCommand
-from experimento.faults.pairing import SECOND, LogEvent, Pairing, PairingRules, Standing, pair_lines
+from experimento.faults.observers import SHOWN, MonitorView
+from experimento.faults.observers.arrivals import LoggedEvents, LogObserver, ReportedEvents
+from experimento.faults.observers.log import Log, open_log, quote_line
+from experimento.faults.observers.observer import StateObserver, describe_gap, is_blind
+from experimento.faults.pairing import (
+    SECOND,
+    Arrival,
+    LogEvent,
+    Pairing,
+    PairingRules,
+    Standing,
+    drop_reprints,
+    measure_union,
+    pair_lines,
+)
 from experimento.faults.target import FaultScope
 from experimento.runs import detection
-from experimento.runs.detection import Observations, Obstacle, Repetition, Sighting
+from experimento.runs.detection import FalseAlarm, Observations, Obstacle, Repetition, Sighting
+from experimento.sources import Clock
+from experimento.sources.lines import LinePattern
 from experimento.system.file.fault_tables import MOST_REPETITIONS, CommandFault, Monitor
 from experimento.workload.load import MonotonicClock
 
-_REPLAY = 2 * SECOND  # what a command prints this early may be old lines, as with `tail -f`
 _IDLE_FACTOR = 20  # storing the observations delays the readings, so a pause this many times as long follows
+_USUAL_LAG = SECOND // 4  # by which the readings are usually behind the clock, at most
+_LONGEST_LAG = 5 * SECOND  # for which the end of a run waits for a source that is behind
+_SOURCE_KEYS = {"log", "command", "sql", "database"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,55 +49,51 @@ class SystemLogs:
 
     table: CommandFault
     monitor: Monitor
-    fault_observer: ArrivalObserver
-    alarm_observer: ArrivalObserver
+    monitor_source: Log | MonitorView
+    faults: LoggedEvents
+    alarms: LoggedEvents | ReportedEvents
 
     @property
-    def observers(self) -> list[ArrivalObserver]:
-        return list(dict.fromkeys((self.fault_observer, self.alarm_observer)))
+    def observers(self) -> list[LogObserver | StateObserver]:
+        return list(dict.fromkeys((self.faults.observer, self.alarms.observer)))
 
     @property
     def has_ids(self) -> bool:
-        patterns = (self.table.line, "" if self.monitor.url else self.monitor.down)
-        return all("id" in re.compile(pattern).groupindex for pattern in patterns)
-
-    def start_matching(self) -> tuple[Matches, Matches]:
-        """Return the faults and the alarms that the readings from now on will fill."""
-        faults = Matches(self.table.line, keeps_ids=self.has_ids)
-        is_log = self.monitor.log or self.monitor.command
-        alarms = Matches(self.monitor.down, self.monitor.up, keeps_ids=self.has_ids) if is_log else Matches()
-        self.fault_observer.matches = [faults]
-        self.alarm_observer.matches = [*self.alarm_observer.matches, alarms]
-        return faults, alarms
+        return self.faults.has_ids and self.alarms.has_ids
 
     def poll(self) -> None:
         for observer in self.observers:
             observer.poll()
 
-    def read_past(self, now: Callable[[], int]) -> None:
-        """Read the lines from before the run. The second reading yields a last line that has no ending."""
-        has_command = any(isinstance(observer.source, LogCommand) for observer in self.observers)
-        end = now() + _REPLAY * has_command
-        while now() < end:
-            self.poll()
-            time.sleep(0.01)
-        self.poll()
-        self.poll()
-
 
 @contextmanager
-def open_logs(scope: FaultScope, fault: Fault, now: Callable[[], int]) -> Iterator[SystemLogs]:
-    """Start reading a fault's log and the monitor. Raises SuiteError."""
+def open_logs(scope: FaultScope, fault: Fault, now: Clock) -> Iterator[SystemLogs]:
+    """Start reading a fault's log and the monitor, past what they have from before the run. Raises SuiteError."""
     system = scope.require_system()
     table = next(table for table in system.tables.fault if table.name == fault.name)
     monitor = resolve_monitor(scope, fault)
     with ExitStack() as stack:
-        source = stack.enter_context(closing(open_log(table.log, table.command, system.folder, WholeLines())))
-        fault_observer = alarm_observer = ArrivalObserver(source, now)
-        if (table.log, table.command) != (monitor.log, monitor.command):  # a command must not be started twice
-            source = stack.enter_context(closing(open_source(monitor, scope, WholeLines())))
-            alarm_observer = ArrivalObserver(source, now)
-        yield SystemLogs(table, monitor, fault_observer, alarm_observer)
+
+        def observe(source: CommandFault | Monitor) -> LogObserver:
+            return LogObserver(stack.enter_context(closing(open_log(source, system.folder, now, monitor.poll))), now)
+
+        faults = LoggedEvents(observe(table), _compile(f"[[fault]] {table.name}, line", table.line))
+        if monitor.url or monitor.target:
+            view = stack.enter_context(closing(open_source(monitor, scope, now)))
+            logs = SystemLogs(table, monitor, view, faults, ReportedEvents(StateObserver(view, now)))
+        else:  # a command must not be started twice
+            is_shared = table.model_dump(include=_SOURCE_KEYS) == monitor.model_dump(include=_SOURCE_KEYS)
+            observer = faults.observer if is_shared else observe(monitor)
+            patterns = _compile("[monitor] down", monitor.down), _compile("[monitor] up", monitor.up)
+            logs = SystemLogs(table, monitor, observer.log, faults, LoggedEvents(observer, *patterns))
+        for log_observer in logs.observers:
+            if isinstance(log_observer, LogObserver):
+                log_observer.read_earlier()
+        yield logs
+
+
+def _compile(key: str, pattern: str) -> LinePattern | None:
+    return LinePattern(key, pattern) if pattern else None
 
 
 def watch_own_faults(
@@ -95,7 +105,6 @@ def watch_own_faults(
     """
     now = MonotonicClock().now
     with open_logs(scope, fault, now) as logs, ThreadPoolExecutor(1) as pool:
-        logs.read_past(now)
         recorder = Recorder(logs, fault, repeat)
         start = now()
         run = pool.submit(wait_for_run)  # the first requests of a load already cause faults
@@ -110,17 +119,21 @@ def watch_own_faults(
 
         while not is_over:
             recorder.follow(is_time_to_store)
-            until = now()
-            observations, is_settled = recorder.observe(start, min(end, until), until)
-            is_over = recorder.has_lost_source or (until >= end + SECOND and is_settled)
+            stored_at = now()
+            until = min((observer.until for observer in logs.observers if not observer.problem), default=stored_at)
+            observations, is_settled = recorder.observe(start, max(start, min(end, until)), until)
+            if len(observations["repetitions"]) >= MOST_REPETITIONS:
+                end = observations["repetitions"][MOST_REPETITIONS - 1]["failure"]["end"]
+            last_moment = end + recorder.patience + _LONGEST_LAG
+            is_over = recorder.has_lost_source or (until >= end + SECOND and is_settled) or stored_at >= last_moment
             if not is_over:
                 observations["stopped"] = {"code": "interrupted", "detail": ""}  # in case these are the last
-            if len(observations["repetitions"]) >= MOST_REPETITIONS:
-                end = min(end, until)
             detection.write_observations(folder, observations)
-            next_store = now() + max(SECOND, _IDLE_FACTOR * (now() - until))
+            pause = max(SECOND, _IDLE_FACTOR * (now() - stored_at))
+            possible_ends = [moment + _USUAL_LAG for moment in (end + SECOND, end + recorder.patience, last_moment)]
+            next_store = min([now() + pause, *(moment for moment in possible_ends if moment > stored_at)])
     files.replace(folder / detection.STOP, "")
-    return start, min(end, until)
+    return start, max(start, min(end, until))
 
 
 class Recorder:
@@ -128,8 +141,8 @@ class Recorder:
 
     def __init__(self, logs: SystemLogs, fault: Fault, repeat: RepeatPlan) -> None:
         self._logs = logs
-        self._blank = create_observations(fault, repeat, logs.monitor, logs.alarm_observer.source)
-        self._faults, self._alarms = logs.start_matching()
+        self._blank = create_observations(fault, repeat, logs.monitor, logs.monitor_source)
+        self.patience = 0  # how long after a fault its alarm may come, by the latest observations
         self._rules = PairingRules(
             start=0,
             end=0,
@@ -137,6 +150,7 @@ class Recorder:
             has_ids=logs.has_ids,
             is_one_log=len(logs.observers) == 1,
             timeout=round(repeat.timeout * SECOND) if repeat.timeout else None,
+            earlier_alarm_ids=logs.alarms.earlier_ids,
             lasts=round(fault.lasts * SECOND),
             limit=round((repeat.limit or 0) * SECOND),
         )
@@ -144,7 +158,10 @@ class Recorder:
     @property
     def has_lost_source(self) -> bool:
         """Whether a command has ended. A file or a URL may still come back."""
-        return any(isinstance(observer.source, LogCommand) and observer.blind for observer in self._logs.observers)
+        return any(
+            isinstance(observer, LogObserver) and observer.log.has_exited and observer.problem
+            for observer in self._logs.observers
+        )
 
     def follow(self, is_over: Callable[[], bool]) -> None:
         while not is_over():
@@ -153,17 +170,24 @@ class Recorder:
 
     def observe(self, start: int, end: int, until: int) -> tuple[Observations, bool]:
         """Return the observations from `start` to `end`, and whether reading beyond `until` would add nothing."""
-        rules = replace(self._rules, start=start, end=end, until=until)
-        pairing = pair_lines(self._faults.arrivals, self._alarms.arrivals, rules)
+        logs = self._logs
+        faults, alarms = (self._list_lines(events) for events in (logs.faults, logs.alarms))
+        fault_gaps, alarm_gaps = (
+            [gap for gap in events.observer.gaps if gap.end > start] for events in (logs.faults, logs.alarms)
+        )
+        rules = replace(self._rules, start=start, end=end, until=until, fault_gaps=fault_gaps, alarm_gaps=alarm_gaps)
+        pairing = pair_lines(faults, alarms, rules)
+        self.patience = pairing.patience
         fault_times = [fault.at for fault in pairing.faults]
-        doubt = self._doubt_patterns(pairing)
+        doubt = self._doubt_patterns(faults, alarms)
         stopped = self._find_lack_of_faults(pairing)
         unpaired = [alarm for alarm in pairing.alarms if alarm.standing is not Standing.PAIRED]
         if pairing.is_by_id:  # a late alarm names its fault
             unpaired = [alarm for alarm in unpaired if alarm.standing is not Standing.LATE]
         # An alarm is false only if the faults were read well.
         false_alarms = [] if doubt or stopped else [alarm for alarm in unpaired if alarm.standing is Standing.ALONE]
-        blind = sum(last - first for first, (last, _cause) in self._logs.alarm_observer.blind.items())
+        unwatched = measure_union([(gap.start, gap.end) for gap in alarm_gaps], start, end)
+        blind = measure_union([(gap.start, gap.end) for gap in alarm_gaps if is_blind(gap)], start, end)
         shows_false_alarms = pairing.faults and (pairing.is_by_id or not pairing.is_buffered)
         observations: Observations = {
             **self._blank,
@@ -171,13 +195,13 @@ class Recorder:
             "timeout": pairing.timeout,
             "planned": len(pairing.faults),
             "repetitions": [self._describe_fault(fault, pairing, fault_times, doubt) for fault in pairing.faults],
-            "false_alarms": [{"at": alarm.at, "cleared": None} for alarm in false_alarms],
-            "healthy": max(0, pairing.healthy - blind) if shows_false_alarms else 0,
+            "false_alarms": [_describe_false_alarm(alarm, pairing) for alarm in false_alarms],
+            "healthy": max(0, pairing.healthy - unwatched) if shows_false_alarms else 0,
             "blind": blind,
             "stopped": stopped,
             "own": {
-                "source": "log" if self._logs.table.log else "command",
-                "name": self._logs.fault_observer.source.name,
+                "source": logs.table.source,
+                "name": logs.faults.observer.name,
                 "watched": end - start,
                 "lines": sum(fault.lines for fault in pairing.faults),
                 "lasts": rules.lasts,
@@ -189,28 +213,31 @@ class Recorder:
             },
         }
         # A fault of the last moments is ignored while its alarm may still come, so look at the lines themselves.
-        last_fault = max((line.at for line in self._faults.arrivals if line.at <= end), default=0)
+        last_fault = max((line.at for line in faults if line.at <= end), default=0)
         is_last_answered = not last_fault or any(fault.last_at >= last_fault for fault in pairing.faults)
         are_all_paired = all(event.standing is Standing.PAIRED for event in (*pairing.faults, *pairing.alarms))
         return observations, (is_last_answered and are_all_paired) or until >= end + pairing.patience
 
+    def _list_lines(self, events: LoggedEvents | ReportedEvents) -> Sequence[Arrival]:
+        return drop_reprints(events.list_arrivals(by_id=self._logs.has_ids), events.earlier_ids)
+
     def _find_lack_of_faults(self, pairing: Pairing) -> Obstacle | None:
-        observer = self._logs.fault_observer
+        observer = self._logs.faults.observer
         if observer.problem:
             return {"code": "unreadable_faults", "detail": observer.problem}
         if self.has_lost_source:
-            return {"code": "unreadable", "detail": self._logs.alarm_observer.problem}
-        return None if pairing.faults else {"code": "no_fault", "detail": observer.last_line}
+            return {"code": "unreadable", "detail": self._logs.alarms.observer.problem}
+        return None if pairing.faults else {"code": "no_fault", "detail": observer.last_text}
 
-    def _doubt_patterns(self, pairing: Pairing) -> Obstacle | None:
+    def _doubt_patterns(self, faults: Sequence[Arrival], alarms: Sequence[Arrival]) -> Obstacle | None:
         """Return why the lack of an alarm proves no miss. A wrong pattern looks like a monitor that sees nothing."""
-        observer = self._logs.alarm_observer
-        faults, alarms = self._faults.arrivals, self._alarms.arrivals
+        observer = self._logs.alarms.observer
         if not alarms and observer.problem:
             return {"code": "unreadable", "detail": observer.problem}
-        if not alarms and not self._alarms.has_said_up:
-            return {"code": "no_alarm", "detail": observer.last_line}
-        if faults and alarms and {line.id for line in faults}.isdisjoint(line.id for line in alarms):
+        if not alarms and not self._logs.alarms.has_said_up:
+            return {"code": "no_alarm", "detail": observer.last_text}
+        has_shared_id = not {line.id for line in faults}.isdisjoint(line.id for line in alarms)
+        if self._logs.has_ids and faults and alarms and not has_shared_id:
             return {"code": "other_ids", "detail": mask(f"«{faults[-1].id}», «{alarms[-1].id}»", end=SHOWN)}
         return None
 
@@ -226,18 +253,20 @@ class Recorder:
             failure = unobserved | {"outcome": "seen", "after": fault.answer.after, "at": fault.answer.at}
             if not pairing.is_by_id:  # the alarm may be that of a later fault, and so have been quicker
                 failure["end"] = fault_times[bisect_right(fault_times, max(fault.at, fault.answer.at)) - 1]
-        elif obstacle := doubt or self._excuse_miss(fault, deadline):
+        elif obstacle := doubt or self._excuse_miss(fault):
             failure = unobserved | {"obstacle": obstacle}
         else:
             failure = unobserved | {"outcome": "missed", "after": deadline}
             if fault.answer:
                 failure["late"] = fault.answer.at
-        return {"wait": 0, "failure": failure, "recovery": unobserved}
+        repetition: Repetition = {"wait": 0, "failure": failure, "recovery": unobserved}
+        if pairing.is_by_id:
+            repetition["id"] = quote_line(fault.line.id)
+        return repetition
 
-    def _excuse_miss(self, fault: LogEvent, deadline: int) -> Obstacle | None:
-        for first, (last, cause) in self._logs.alarm_observer.blind.items():
-            if first < deadline and fault.at <= last:
-                return {"code": "unreadable", "detail": cause}
+    def _excuse_miss(self, fault: LogEvent) -> Obstacle | None:
+        if fault.gap:
+            return describe_gap(fault.gap)
         if fault.standing is Standing.UNSURE:
             return {"code": "buffered", "detail": ""}
         if fault.standing is Standing.LATE and self._rules.timeout is None:  # the user did not choose that limit
@@ -247,27 +276,35 @@ class Recorder:
         return None
 
 
+def _describe_false_alarm(alarm: LogEvent, pairing: Pairing) -> FalseAlarm:
+    false_alarm: FalseAlarm = {"at": alarm.at, "cleared": None}
+    if pairing.is_by_id:
+        false_alarm["id"] = quote_line(alarm.line.id)
+    return false_alarm
+
+
 def check_logs(scope: FaultScope, fault: Fault) -> Iterator[tuple[bool | None, str]]:
     """Read a fault's log and the monitor for a moment. Yield whether each works, or None for a doubt, and a message."""
     now = MonotonicClock().now
     with open_logs(scope, fault, now) as logs:
-        faults, alarms = logs.start_matching()
-        logs.read_past(now)
-    folder = scope.require_system().folder
-    for label, observer, matches, log in (
-        (f"[[fault]] {fault.name}", logs.fault_observer, faults, logs.table.log),
-        ("[monitor]", logs.alarm_observer, alarms, logs.monitor.log),
-    ):
-        prefix = f"{label}, {observer.source.name}: "
-        if log and observer.problem and not (folder / log).exists():
-            yield None, prefix + _("aún no existe; se leerá si aparece")
-        elif observer.problem:
+        for observer in logs.observers:
+            if isinstance(observer, LogObserver):
+                observer.poll(patience=0)
+            else:
+                observer.poll()
+    for label, events in ((f"[[fault]] {fault.name}", logs.faults), ("[monitor]", logs.alarms)):
+        observer = events.observer
+        prefix = f"{label}, {observer.name}: "
+        log = observer.log if isinstance(observer, LogObserver) else None
+        if observer.problem and not (log and log.is_missing):
             yield False, f"{label}: {observer.problem}"
-        elif matches.arrivals:
-            yield True, prefix + _("se puede leer; líneas que coinciden: {n}", n=len(matches.arrivals))
-        elif matches.has_said_up or not observer.last_line:
+        elif log and (doubt := log.doubt_emptiness()):
+            yield None, prefix + doubt
+        elif matches := events.earlier_count + len(events.list_arrivals(by_id=True)):
+            yield True, prefix + _("se puede leer; líneas que coinciden: {n}", n=matches)
+        elif events.had_said_up or events.has_said_up or not observer.last_text:
             yield True, prefix + _("se puede leer")
         else:
-            yield None, prefix + _("aún no coincide ninguna línea; la última: {line}", line=observer.last_line)
-    if not logs.has_ids and "(?P<id>" in logs.table.line + logs.monitor.down:
-        yield None, _("solo una de «line» y «down» tiene el grupo «id», así que se emparejará por orden de llegada")
+            yield None, prefix + _("aún no coincide ninguna línea; la última: {line}", line=observer.last_text)
+    if logs.faults.has_ids != logs.alarms.has_ids:
+        yield None, _("solo los fallos o solo las alarmas tienen id, así que se emparejará por orden de llegada")

@@ -1,12 +1,12 @@
 """Pair the faults that a system logs with its monitor's alarms. Times are microseconds on the observer's clock.
 
-Only the arrival of a line is known. Whatever the run's two ends or a buffer may explain is neither a miss nor a false
-alarm.
+Only the arrival of a line is known. Whatever the run's two ends, a buffer or a gap may explain is neither a miss nor a
+false alarm.
 """
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import pairwise
@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from experimento.sources import Gap
 from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 
 SECOND = 1_000_000
@@ -22,6 +23,8 @@ _LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long bef
 _LEAST_PATIENCE = 10 * SECOND  # an alarm after the timeout may still be a late answer
 _BLOCK_GAP = 20_000  # the most between two lines of one block
 _BLOCK_SILENCE = 250_000  # the least before a block
+_EMPTY_READINGS = 5  # that silence, in readings: a slow query brings several rows at once without any buffer
+_LEAST_PAIRS = 5  # that show how long an alarm takes
 _LUCK = 0.005  # pairs that random alarms would give more often than this prove nothing
 
 
@@ -40,7 +43,7 @@ class Standing(Enum):
     ALONE = auto()  # a miss, or a false alarm
     PAIRED = auto()
     LATE = auto()  # its likely partner is further away than the timeout
-    UNSURE = auto()  # its partner may be in a buffer, or before the run
+    UNSURE = auto()  # its partner may be in a buffer, in a gap, or before the run
     IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
 
 
@@ -54,6 +57,7 @@ class LogEvent:
     standing: Standing = Standing.ALONE
     answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
     may_share_alarm: bool = False  # the alarm of another fault may have answered this one too
+    gap: Gap | None = None  # in which its partner may be
 
     @property
     def at(self) -> int:
@@ -72,6 +76,9 @@ class PairingRules:
     timeout: int | None = None
     lasts: int = 0
     limit: int = 0  # the longest detection time that a requirement allows
+    fault_gaps: Sequence[Gap] = ()
+    alarm_gaps: Sequence[Gap] = ()
+    earlier_alarm_ids: Collection[str] = ()  # of the alarms from before the run
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,14 +97,8 @@ class Pairing:
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
     """Pair the lines of both logs, each in order of arrival."""
-    faults = _merge_lines(fault_lines, rules.lasts, burst=SECOND)
-    # An id that keeps coming back names a component, and not one fault.
-    is_by_id = rules.has_ids and 2 * len({fault.line.id for fault in faults}) > len(faults)
-    if not is_by_id:
-        faults = _merge_lines(fault_lines, rules.lasts)
-    elif _arrive_in_blocks(faults):  # the lines of one fault may be in two blocks
-        faults = _merge_lines(fault_lines, rules.until - rules.start)
-    alarms = _merge_lines(alarm_lines, 0, burst=SECOND if is_by_id else 0)
+    faults, is_by_id = _list_faults(fault_lines, rules)
+    alarms = _merge_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), 0, burst=SECOND if is_by_id else 0)
     timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
     patience = max(_LEAST_PATIENCE, 2 * timeout)
     buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
@@ -120,6 +121,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     for events in buffered_logs:
         _allow_for_buffer(events, alarms if events is faults else faults, rules)
         end = min(end, events[-1].at)
+    _allow_for_gaps(faults, alarms, rules, rules.until - rules.start if buffered_logs else timeout)
 
     faults = _select_counted(faults, rules.end)
     if is_by_id:
@@ -133,8 +135,60 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
             _mark_shared_alarms(faults, alarms, rules.timeout or patience)
         alarms = _select_counted(alarms, rules.end)
         waits = [(fault.at, fault.answer.at if fault.answer else fault.last_at + timeout) for fault in faults]
-        healthy = end - start - _measure_union(waits, start, end)
+        healthy = end - start - measure_union(waits, start, end)
     return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance)
+
+
+def drop_reprints(lines: Sequence[Arrival], earlier_ids: Collection[str]) -> Sequence[Arrival]:
+    """Return each new id's first line if a log prints its lines again and again, as a loop around a query does.
+
+    Reprinted lines come together, each after the same line as the last time. The faults of components do not.
+    """
+    first_lines: dict[str, Arrival] = {}
+    predecessors: dict[str, str] = {}
+    reprinted = 0
+    has_grown = False  # an id was new after another had come again
+    for index, line in enumerate(lines):
+        previous = lines[max(0, index - 1)]
+        if line.id not in first_lines:
+            has_grown = index > len(first_lines)
+            first_lines[line.id] = line
+        elif predecessors[line.id] == previous.id != line.id and line.at - previous.at <= _BLOCK_GAP:
+            reprinted += 1
+        predecessors[line.id] = previous.id
+    if 3 * reprinted <= len(lines) - len(first_lines):
+        return lines
+    if not has_grown:  # old lines, or components that fail in turns: neither can be counted
+        return []
+    first_print_end = lines[0].at + SECOND
+    return [line for line in first_lines.values() if line.id not in earlier_ids or line.at > first_print_end]
+
+
+def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[LogEvent], bool]:
+    """Return the faults, and whether they are paired by id. A fault's id counts once."""
+    events = _merge_lines(lines, rules.lasts, burst=SECOND)
+    if not _do_ids_name_faults(events) or (rules.lasts and not rules.has_ids):
+        return _merge_lines(lines if rules.has_ids else _drop_ids(lines), rules.lasts), False
+    if _arrive_in_blocks(events):  # the lines of one fault may be in two blocks
+        events = _merge_lines(lines, rules.until - rules.start)
+    faults = [same_id[0] for same_id in _group_by_id(events).values()]
+    if not rules.has_ids:
+        for fault in faults:
+            fault.line = fault.line._replace(id="")
+    return faults, rules.has_ids
+
+
+def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
+    """Return whether the ids are mostly distinct, or keep being new. A few that keep coming back name components."""
+    ids = [event.line.id for event in events]
+    if not any(ids):
+        return False
+    first_half, second_half = set(ids[: len(ids) // 2]), set(ids[len(ids) // 2 :])
+    return 2 * len(set(ids)) > len(ids) or 2 * len(second_half - first_half) > len(second_half)
+
+
+def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
+    return [line._replace(id="") for line in lines]
 
 
 def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[LogEvent]:
@@ -165,7 +219,10 @@ def _arrive_in_blocks(events: Sequence[LogEvent]) -> bool:
             groups.append([])
         groups[-1].append(event)
     after_silence = groups[:1]
-    after_silence += [group for earlier, group in pairwise(groups) if group[0].at - earlier[-1].at >= _BLOCK_SILENCE]
+    for earlier, group in pairwise(groups):
+        line = group[0].line
+        if line.at - earlier[-1].at >= max(_BLOCK_SILENCE, _EMPTY_READINGS * (line.at - line.after)):
+            after_silence.append(group)
     together = sum(len(group) for group in after_silence if len(group) > 1)
     in_bulk = sum(event.line.is_in_bulk for group in after_silence for event in group)
     return 3 * in_bulk > len(events) or (together > 2 and 3 * together > len(events))
@@ -184,12 +241,10 @@ def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]
 
 
 def _pair_by_id(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int | None) -> None:
-    """Give each alarm to the nearest fault with its id. Ids recur if the system restarts."""
-    faults_by_id = _group_by_id(faults)
+    faults_by_id = {fault.line.id: fault for fault in faults}
     for alarm in alarms:
-        if not (candidates := faults_by_id[alarm.line.id]):
+        if (fault := faults_by_id.get(alarm.line.id)) is None:
             continue
-        fault = min(candidates, key=lambda candidate: abs(alarm.at - candidate.at))
         if fault.answer:
             alarm.standing = Standing.IGNORED
         else:
@@ -240,7 +295,10 @@ def _mark_shared_alarms(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], 
 
 
 def _trim_ends(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> int:
-    """Ignore what may have its partner outside the run. Return the moment from which an alarm can be false."""
+    """Ignore what may have its partner outside the run. Return the moment from which an alarm can be false.
+
+    `timeout` is 0 for lines that are paired by id.
+    """
     lags = np.array([0, *(fault.answer.at - fault.last_at for fault in faults if fault.answer)], float)
     lag = 2 * (round(pick_nearest_rank(lags, 0.95)) + _LEAD)
     lead = 2 * round(pick_nearest_rank(-lags, 0.95)) + _LEAD
@@ -249,7 +307,10 @@ def _trim_ends(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: Pa
     )
     # The alarm of an earlier fault can take the first fault of the run, and leave that one's alarm alone.
     _mark_alone((alarm for alarm in alarms if alarm.at < rules.start + 2 * timeout), Standing.UNSURE)
-    _mark_alone((fault for fault in faults if fault.at < rules.start + lead), Standing.IGNORED)
+    first_faults = [fault for fault in faults if fault.at < rules.start + lead]
+    _mark_alone(
+        (fault for fault in first_faults if timeout or fault.line.id in rules.earlier_alarm_ids), Standing.IGNORED
+    )
     _mark_alone((fault for fault in faults if fault.last_at + max(lag, timeout) > rules.until), Standing.IGNORED)
     return rules.start + lag
 
@@ -267,6 +328,23 @@ def _allow_for_buffer(buffered: Sequence[LogEvent], others: Sequence[LogEvent], 
     # A log that is overdue may have stopped. One log for both is in order, so it owes only the last few partners.
     may_have_stopped = rules.until - flushes[-1] > 2 * longest_wait or (rules.is_one_log and len(unanswered) > 3)
     _excuse_until_pair(pending[::-1], Standing.UNSURE if may_have_stopped else Standing.IGNORED)
+
+
+def _allow_for_gaps(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> None:
+    """Doubt each fault or alarm whose partner may be in a gap of the other log.
+
+    An alarm that a moment's gap hid was about as quick as the others. If they take 0.1 s, it hid none of 5 s earlier.
+    """
+    lags = [abs(fault.answer.at - fault.last_at) for fault in faults if fault.answer]
+    usual_reach = min(timeout, 2 * (max(lags) + _LEAD)) if len(lags) >= _LEAST_PAIRS else timeout
+    for events, gaps in ((faults, rules.alarm_gaps), (alarms, rules.fault_gaps)):
+        alone = _select(events, Standing.ALONE)
+        for gap in gaps:
+            reach = timeout if gap.end - gap.start > SECOND else usual_reach
+            for event in alone:
+                if gap.overlaps(event.line.after - reach, event.last_at + reach):
+                    event.standing = Standing.UNSURE
+                    event.gap = gap
 
 
 def _excuse_until_pair(events: Sequence[LogEvent], standing: Standing) -> None:
@@ -300,7 +378,7 @@ def _estimate_chance_by_arrival(
     # How often would faults at random moments be followed by an alarm as closely as these were?
     duration = max(1, rules.end - rules.start)
     reach = max(0, *lags) + round(fmean(fault.last_at - fault.at for fault in faults))
-    covered = _measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in alarms], rules.start, rules.end)
+    covered = measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in alarms], rules.start, rules.end)
     if binomial_p_value(len(faults) - len(lags), len(faults), 1 - covered / duration) > _LUCK:
         return 1.0
 
@@ -308,12 +386,12 @@ def _estimate_chance_by_arrival(
     tick = min((later.at - earlier.at for earlier, later in pairwise(alarms)), default=0)
     window = max(timeout, tick)
     windows = [(fault.at, fault.last_at + window) for fault in faults]
-    free_time = duration - _measure_union(windows, rules.start, rules.end)
+    free_time = duration - measure_union(windows, rules.start, rules.end)
     strays = sum(alarm.standing is not Standing.PAIRED for alarm in _select_counted(alarms, rules.end))
     return min(1.0, strays * window / max(window, free_time))
 
 
-def _measure_union(spans: Iterable[tuple[int, int]], start: int, end: int) -> int:
+def measure_union(spans: Iterable[tuple[int, int]], start: int, end: int) -> int:
     """Return the time between `start` and `end` that the spans cover."""
     covered = 0
     for first, last in sorted(spans):

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from experimento.faults.observers import ReportedState
-from experimento.faults.observers.observer import StateChange, StateObserver
+from experimento.faults.observers.observer import StateChange, StateObserver, describe_gap
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
 Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end
@@ -252,6 +252,8 @@ class Repeater:
         self._poll_until(future.done)
         start, end = future.result()
         self._poll_until(lambda: find_report() is not None, end + timeout)
+        if timeout and find_report() is None and observer.until < end + timeout:  # a slow source, or an unfinished line
+            self._poll_until(lambda: bool(find_report() or observer.problem or observer.until >= end + timeout))
         sighting: Sighting = {
             "start": start, "end": end, "outcome": "missed", "after": end + timeout, "at": None, "obstacle": None
         }  # fmt: skip
@@ -268,11 +270,11 @@ class Repeater:
         live, or the source says "up" in the second half of the wait.
         """
         observer = self._observer
-        for first, last, cause in observer.blind:
-            if last > start:
-                return first, {"code": "unreadable", "detail": cause}
-        if observer.problem:
+        if observer.problem and not any(gap.end > start for gap in observer.gaps):
             return observer.read_at, {"code": "unreadable", "detail": observer.problem}
+        for gap in observer.gaps:
+            if gap.end > start:
+                return gap.start, describe_gap(gap)
         if state is ReportedState.UP:
             is_proven = observer.has_said_up or observer.down_at >= middle
             return None if is_proven else (start, {"code": "unmatched_up", "detail": observer.last_text})

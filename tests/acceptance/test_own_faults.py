@@ -2,8 +2,10 @@
 
 import json
 import re
+import sqlite3
 import threading
 from collections.abc import Iterator
+from contextlib import closing
 from itertools import count
 from pathlib import Path
 
@@ -97,6 +99,70 @@ def test_a_voter_is_judged_and_compared_without_a_word_about_requests(terminal: 
     assert not ABOUT_REQUESTS.findall("\n".join(texts))
 
 
+TABLES = """
+name = "tables"
+fault = [{ name = "silence", sql = "SELECT ping_id FROM skipped", database = "sqlite:///service.db" }]
+monitor = { sql = "SELECT ping_id FROM alarms", database = "sqlite:///service.db", timeout = "1s" }
+"""
+
+
+def test_faults_and_alarms_in_tables_give_the_figures_of_their_rows(terminal: Terminal) -> None:
+    (terminal.folder / "experiment.toml").write_text(TABLES, encoding="utf-8")
+    stop = threading.Event()
+
+    def write_rows() -> None:
+        """Every third fault gets no alarm. Without a busy timeout, a reader's lock would end this thread."""
+        with closing(sqlite3.connect(terminal.folder / "service.db", timeout=0, isolation_level=None)) as db:
+            db.executescript("PRAGMA synchronous = OFF; CREATE TABLE skipped (ping_id); CREATE TABLE alarms (ping_id)")
+            for number in count(1):
+                if stop.wait(0.03):
+                    return
+                db.execute("INSERT INTO skipped VALUES (?)", (number,))
+                if number % 3:
+                    db.execute("INSERT INTO alarms VALUES (?)", (number,))
+
+    writer = threading.Thread(target=write_rows)
+    writer.start()
+    done = run_faults(terminal, "silence", "--duration", "3s")
+    has_survived = writer.is_alive()
+    stop.set()
+    writer.join()
+
+    assert (done.returncode, has_survived) == (Exit.NOT_MET, True), done.stdout
+    (path,) = terminal.runs.glob("*/silence/latest/detection.json")
+    observations = json.loads(path.read_text(encoding="utf-8"))
+    outcomes = {int(fault["id"]): fault["failure"]["outcome"] for fault in observations["repetitions"]}
+    assert outcomes == {number: "seen" if number % 3 else "missed" for number in outcomes}
+    assert list(outcomes) == list(range(min(outcomes), max(outcomes) + 1))
+    assert observations["false_alarms"] == []
+
+
+@pytest.mark.parametrize(
+    "monitor",
+    [
+        'command = "cat monitor.log"',
+        'sql = "SELECT id FROM alarms WHERE name = \'{component}\'", database = "sqlite:///monitor.db"',
+    ],
+)
+def test_the_alarms_of_an_injected_fault_can_be_polled(terminal: Terminal, monitor: str) -> None:
+    (terminal.folder / "monitor.log").write_text("DOWN\n")
+    (terminal.folder / "alarm.py").write_text(
+        "import sqlite3\nprint('DOWN')\nwith sqlite3.connect('monitor.db') as db:\n"
+        "    db.execute('CREATE TABLE IF NOT EXISTS alarms (id INTEGER PRIMARY KEY, name)')\n"
+        "    db.execute('INSERT INTO alarms (name) VALUES (?)', ['off'])\n"
+    )
+    (terminal.folder / "experiment.toml").write_text(f"""
+        fault = [{{ name = "off", inject = "python3 alarm.py >> monitor.log", undo = "true" }}]
+        monitor = {{ {monitor}, period = "0.1s" }}
+        name = "ping"
+    """)
+
+    done = run_faults(terminal, "off", "--repeat", 3)
+
+    assert done.returncode == Exit.MET, done.stdout
+    assert "0 de 3" in done.stdout
+
+
 def test_a_load_can_cause_the_faults_and_one_command_print_both_logs(terminal: Terminal) -> None:
     text = VOTING.replace('log = "engine-1.csv"', 'log = "voter.csv"')
     text = text.replace('log = "voter.csv"', 'command = "echo >> starts; tail -F both.csv"')
@@ -148,7 +214,7 @@ def test_an_injected_fault_needs_no_put(terminal: Terminal) -> None:
         ('duration = "3s"', "", (), "--duration"),
         ("line =", "inject = 'true'\nline =", (), "«inject»"),
         ("line =", "# line =", (), "«line»"),
-        ("line =", "command = 'cat x'\nline =", (), "log, command"),
+        ("line =", "command = 'cat x'\nline =", (), "log, command, sql"),
         ("line = '", "line = '|", (), "línea vacía"),
     ],
 )

@@ -38,6 +38,10 @@ class SelfFailing:
     is_one_log: bool = False
     has_earlier_run: bool = False  # its lines are still there, and its ids also began at 1
     is_emptied: bool = False  # the logs are emptied in the middle of the experiment
+    empties_every: float = 0.0  # the monitor's log is emptied this often, just after a write
+    trims_to: int = 0  # in the middle, each log is replaced by this many of its last lines
+    ends_line_late: bool = False  # each write is the ending and then the text
+    has_same_text: bool = False  # its alarms have no number
     encoding: str = "utf-8"
     ending: str = "\n"
     has_colours: bool = False
@@ -65,7 +69,7 @@ class SelfFailing:
             {f"lasts = {lasts}" if lasts and self.sets_lasts else ""}
             [monitor]
             log = "{"faults" if self.is_one_log else "alarms"}.log"
-            down = '^alarma a {number}'
+            down = '^alarma a {"" if self.has_same_text else number}'
             {self.keys}
         """
         (folder / "experiment.toml").write_text(text, encoding="utf-8")
@@ -83,7 +87,7 @@ class SelfFailing:
             is_alive = self.dies_at is None or at < self.dies_at
             lag = self.lag * draw.uniform(0.9, 1.1)
             yield at, "faults", f"otro componente atendió {number}"
-            if is_alive:
+            if is_alive and not self.has_same_text:
                 yield at, "alarms", f"revisión {number} sin novedad, señor"
             if failing[number]:
                 yield from [(at, "faults", f"falló {number} del motor")] * self.lines
@@ -97,7 +101,7 @@ class SelfFailing:
                 is_alarmed = is_alive and draw.random() < self.cries
                 self.false_alarms += is_alarmed and is_counted
             if is_alarmed:
-                yield at + lag, "alarms", f"alarma a {number} del motor"
+                yield at + lag, "alarms", f"alarma a {'' if self.has_same_text else number} del motor"
 
     def _list_writes(self):
         """Return the time, file and bytes of each write. A buffer cuts lines anywhere."""
@@ -106,7 +110,7 @@ class SelfFailing:
         for at, log, text in sorted(self._draw_lines(), key=lambda line: line[0]):
             name = "faults" if self.is_one_log else log
             line = f"\x1b[31m{text}\x1b[0m" if self.has_colours else text
-            pending[name] += (line + self.ending).encode(self.encoding)
+            pending[name] += (self.ending + line if self.ends_line_late else line + self.ending).encode(self.encoding)
             size = 4_096 if name in self.buffers else len(pending[name])
             if len(pending[name]) >= size:
                 writes.append((START + round(at * SECOND), f"{name}.log", pending[name][:size]))
@@ -130,10 +134,10 @@ class SelfFailing:
         now = START
         end = START + round(self.seconds * SECOND)
         until = end + 12 * SECOND
-        emptied_at = (START + end) // 2 if self.is_emptied else until
+        emptied_at = (START + end) // 2 if self.is_emptied or self.trims_to else until
+        last_emptied = START
         fault = scope.fault("own")
         with open_logs(scope, fault, lambda: now) as logs:
-            logs.read_past(lambda: now)
             plan = RepeatPlan(timeout=logs.monitor.timeout, limit=limit)
             recorder = Recorder(logs, fault, plan)
             for at, name, data in (write for write in writes if START <= write[0] < until):
@@ -145,10 +149,23 @@ class SelfFailing:
                     if at > emptied_at:
                         emptied_at = until
                         for path in folder.glob("*.log"):
-                            path.write_bytes(b"")
+                            self._shorten(path)
                 append(name, data)
+                if self.empties_every and name == "alarms.log" and at > last_emptied + self.empties_every * SECOND:
+                    last_emptied = at
+                    (folder / name).write_bytes(b"")
+            logs.poll()
+            now = max(now, until)
             logs.poll()
             return recorder.observe(START, end, until)[0]
+
+    def _shorten(self, path):
+        if not self.trims_to:
+            path.write_bytes(b"")
+            return
+        new = path.with_name("new")
+        new.write_bytes(b"".join(path.read_bytes().splitlines(keepends=True)[-self.trims_to :]))
+        new.replace(path)
 
     def judge(self, folder: Path, *texts):
         """Return the summary of an experiment with these requirements."""

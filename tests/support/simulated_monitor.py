@@ -3,7 +3,7 @@
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 
-from experimento.faults.observers import Reading, ReportedState
+from experimento.faults.observers import MonitorReport, ReportedState
 from experimento.faults.observers.log import StatePatterns
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.repetition import Controls, Repeater
@@ -72,7 +72,7 @@ class SimulatedMonitor:
 
     def read(self):
         if 0 in self.unreadable or (self.is_broken and self.faults in self.unreadable):
-            return [Reading(ReportedState.UNREADABLE, "monitor.log: gone")]
+            return [MonitorReport(ReportedState.UNREADABLE, "monitor.log: gone")]
         lines, self.log = self.log, []
         return [self.patterns.match(line) for line in lines]
 

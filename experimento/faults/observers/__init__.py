@@ -1,7 +1,9 @@
-"""Sources that show the state which a monitor reports for one component: a log, a URL or this suite's own monitor."""
+"""Views of the state that a monitor reports for one component: its log or table, a URL or this suite's own monitor."""
 
 from enum import Enum
 from typing import NamedTuple, Protocol
+
+from experimento.sources import Entry
 
 CERTAIN = "certain"  # the evidence of a reading that says "up" in so many words
 SHOWN = 160  # characters of a line or a response that a report may quote
@@ -16,15 +18,16 @@ class ReportedState(Enum):
     UNREADABLE = "unreadable"
 
 
-class Reading(NamedTuple):
+class MonitorReport(NamedTuple):
     """One log line or response."""
 
     state: ReportedState
     text: str = ""  # an excerpt, or the reason why nothing could be read
     evidence: str = ""  # for UP: CERTAIN, or a value that proves "up" while it stays the same as before the fault
+    entry: Entry | None = None  # the line, which has its own times
 
 
-class Source(Protocol):
+class MonitorView(Protocol):
     """A view of a monitor. Reading never raises: a failure is an UNREADABLE reading."""
 
     @property
@@ -35,7 +38,7 @@ class Source(Protocol):
     def shows_up(self) -> bool:
         """Whether a recovery is visible. If not, "down" ends after a period of silence."""
 
-    def read(self) -> list[Reading]:
+    def read(self) -> list[MonitorReport]:
         """Return the readings since the last call, oldest first."""
 
     def close(self) -> None:

@@ -1,111 +1,152 @@
-"""Record when each matching line of a source arrives, for faults that a system makes itself."""
+"""Record when each matching line of a log arrives, for faults that a system makes itself."""
 
-import re
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
+from comun.inputs.id_spelling import canonical
 from comun.secrets import mask
-from experimento.faults.observers import SHOWN, Reading, ReportedState, Source
-from experimento.faults.observers.log import MonitorLogFile, StatePatterns, UnfinishedLine
-from experimento.faults.observers.observer import BLIND
+from experimento.faults.observers import SHOWN, ReportedState
+from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
+from experimento.faults.observers.observer import BLIND, StateObserver
 from experimento.faults.pairing import Arrival
+from experimento.sources import Clock, Entry, Gap
+from experimento.sources.lines import LinePattern
 
-# Characters in one reading. The smallest usual buffer has 4,096 bytes, of which colours or UTF-16 leave fewer.
+# Characters in one reading. The smallest usual buffer has 4,096 bytes, of which UTF-16 leaves fewer.
 _BUFFERFUL = 3_500
 _LEAST_BUFFERFUL = 1_200  # a traceback may be as long, so this counts only in a log that never grows by less
 
 
-class WholeLines(StatePatterns):
-    """Leaves each line unmatched and unmasked, so that one reading of a log can serve several patterns."""
+class LogObserver:
+    """Reads one log, and hands its lines to each of `matches`."""
 
-    def __init__(self) -> None:
-        self.shows_up = False
-
-    def match(self, line: str) -> Reading:
-        return Reading(ReportedState.OTHER, line)
-
-
-class Matches:
-    """The lines that match a pattern. Without one, as for a URL, the readings that say "down"."""
-
-    def __init__(self, pattern: str = "", up: str = "", *, keeps_ids: bool = False) -> None:
-        self.has_said_up = False
-        self._pattern = re.compile(pattern) if pattern else None
-        self._up = re.compile(up) if up else None
-        self._keeps_ids = keeps_ids
-        self._lines: list[Arrival] = []
-        self._changes: list[Arrival] = []  # the first line of each period of "down"
-        self._is_down = False
-        self._unfinished = ""  # the last line, if it matched before its end was written
-
-    @property
-    def arrivals(self) -> list[Arrival]:
-        """The matching lines. If the source also says "up", a "down" that it repeats is no new one."""
-        return self._changes if self.has_said_up and not self._keeps_ids else self._lines
-
-    def add(self, reading: Reading, arrival: Arrival) -> None:
-        line = reading.text
-        if self._unfinished and line.startswith(self._unfinished):  # it was cut, perhaps inside its id
-            self._lines.pop()
-        match = self._pattern.search(line) if self._pattern else None
-        self._unfinished = line if match and isinstance(line, UnfinishedLine) else ""
-        if match or reading.state is ReportedState.DOWN:
-            name = match["id"] if match and self._keeps_ids else ""
-            self._lines.append(arrival._replace(id=(name or "").strip()))
-            if not self._is_down:
-                self._changes.append(self._lines[-1])
-            self._is_down = True
-        elif reading.state is ReportedState.UP or (self._up and self._up.search(line)):
-            self.has_said_up = True
-            self._is_down = False
-
-
-class ArrivalObserver:
-    """Reads one source, and hands its lines to each of `matches`."""
-
-    def __init__(self, source: Source, now: Callable[[], int]) -> None:
-        self.source = source
-        self.matches: Sequence[Matches] = ()
-        self.problem = ""  # why the last reading failed
-        self.blind: dict[int, tuple[int, str]] = {}  # by its start, the end and cause of each period without readings
+    def __init__(self, log: Log, now: Clock) -> None:
+        self.log = log
+        self.name = log.name
+        self.matches: list[LoggedEvents] = []
+        self.problem = ""  # why it cannot be read
+        self.until = now()  # nothing from before this time is still unread
+        self.unfinished: Entry | None = None  # the last line, if it has no ending and has stopped growing
         self._now = now
-        self._polled_at = self._read_at = now()
+        self._gaps: list[Gap] = []
+        self._read_at = now()
         self._last_line = ""
         self._bufferful = _LEAST_BUFFERFUL
         self._is_in_bulk = False  # of the last whole lines
 
     @property
-    def last_line(self) -> str:
-        return mask(self._last_line, end=SHOWN)
+    def last_text(self) -> str:
+        return quote_line(self.log.split_id(self._last_line)[1])
 
-    def poll(self) -> None:
-        """Read the source once."""
-        started = self._now()
-        readings = self.source.read()
-        self._weigh(readings)
-        arrival = Arrival(self._polled_at, self._now(), is_in_bulk=self._is_in_bulk)
-        self._polled_at = started
-        self.problem = ""
-        for reading in readings:
-            if reading.state is ReportedState.UNREADABLE:
-                self.problem = mask(reading.text, end=2 * SHOWN) or "?"
-                continue
-            if self._is_in_bulk and isinstance(reading.text, UnfinishedLine):
-                continue  # its end is in the next block
-            self._last_line = reading.text
-            for matches in self.matches:
-                matches.add(reading, arrival)
-        if not self.problem:
-            self._read_at = started
-            if isinstance(self.source, MonitorLogFile):  # a file that appears at its first line has lost none
-                self.blind.clear()
-        elif arrival.at - self._read_at > BLIND:
-            self.blind[self._read_at] = (arrival.at, self.problem)
+    @property
+    def gaps(self) -> list[Gap]:
+        """A log that can be read again has lost nothing by its failure."""
+        return [*self._gaps, Gap(self._read_at, self._now(), self.problem)] if self.problem else self._gaps
 
-    def _weigh(self, readings: Sequence[Reading]) -> None:
-        lines = [reading.text for reading in readings if reading.state is ReportedState.OTHER]
-        volume = sum(len(line) for line in lines if not isinstance(line, UnfinishedLine))
-        if not volume:
-            return
-        self._is_in_bulk = volume >= self._bufferful
-        if not self._is_in_bulk and self.matches:
-            self._bufferful = _BUFFERFUL
+    def read_earlier(self) -> None:
+        for text in self.log.read_earlier():
+            self._last_line = text
+            for events in self.matches:
+                events.add_earlier(text)
+
+    def poll(self, patience: int = BLIND) -> None:
+        """Read the log once. A failure that is shorter than `patience` is no problem. Raises SlowPattern."""
+        reading = self.log.read()
+        now = self._now()
+        self._weigh(reading.entries)
+        for entry in reading.entries:
+            self._last_line = entry.text
+            for events in self.matches:
+                events.add(entry, is_in_bulk=self._is_in_bulk)
+        self._gaps += reading.gaps
+        self.until = reading.until
+
+        line = reading.unfinished
+        is_whole = line and now - line.latest >= LINE_PATIENCE and not self._is_in_bulk  # a buffer cuts lines anywhere
+        self.unfinished = line if is_whole else None
+        if not reading.problem:
+            self._read_at = now
+        has_failed = reading.problem and now - self._read_at >= patience
+        self.problem = mask(reading.problem, end=2 * SHOWN) if has_failed else ""
+
+    def _weigh(self, entries: Sequence[Entry]) -> None:
+        if entries:
+            self._is_in_bulk = sum(len(entry.text) for entry in entries) >= self._bufferful
+            if not self._is_in_bulk:
+                self._bufferful = _BUFFERFUL
+
+
+class LoggedEvents:
+    """The lines of a log that match a pattern, or all that do not match `up` if there is none."""
+
+    def __init__(self, observer: LogObserver, pattern: LinePattern | None, up: LinePattern | None = None) -> None:
+        self.observer = observer
+        self.has_ids = observer.log.has_rows or (pattern is not None and pattern.has_id)
+        self.has_said_up = False
+        self.earlier_ids = set[str]()
+        self.earlier_count = 0  # of the matching lines from before the run
+        self.had_said_up = False  # before the run
+        self._pattern = pattern
+        self._up = up
+        self._lines: list[Arrival] = []
+        self._changes: list[Arrival] = []  # the first line of each period of "down"
+        self._is_down = False
+        observer.matches.append(self)
+
+    def list_arrivals(self, *, by_id: bool) -> list[Arrival]:
+        """Return the matching lines. Without ids, a "down" that is repeated before the next "up" is no new one."""
+        last_lines = []
+        if (entry := self.observer.unfinished) and (name := self._find_id(entry.text)) is not None:
+            last_lines.append(Arrival(entry.earliest, entry.latest, name))
+        if by_id or not self.has_said_up:
+            return [*self._lines, *last_lines]
+        return [*self._changes, *([] if self._is_down else last_lines)]
+
+    def add_earlier(self, text: str) -> None:
+        if (name := self._find_id(text)) is not None:
+            self.earlier_ids.add(name)
+            self.earlier_count += 1
+        else:
+            self.had_said_up = self.had_said_up or self._says_up(text)
+
+    def add(self, entry: Entry, *, is_in_bulk: bool) -> None:
+        if (name := self._find_id(entry.text)) is not None:
+            self._lines.append(Arrival(entry.earliest, entry.latest, name, is_in_bulk))
+            if not self._is_down:
+                self._changes.append(self._lines[-1])
+            self._is_down = True
+        elif self._says_up(entry.text):
+            self.has_said_up = True
+            self._is_down = False
+
+    def _find_id(self, text: str) -> str | None:
+        """Return the id of a matching line, which is "" if it has none; None for any other line."""
+        name, line = self.observer.log.split_id(text)
+        if self._pattern is None:
+            return None if self._says_up(text) else canonical(name.strip())
+        if (match := self._pattern.search(line)) is None:
+            return None
+        return canonical(((match["id"] or "") if self._pattern.has_id else name).strip())
+
+    def _says_up(self, text: str) -> bool:
+        return bool(self._up and self._up.search(self.observer.log.split_id(text)[1]))
+
+
+class ReportedEvents:
+    """The moments at which a URL or a target of the suite began to say "down"."""
+
+    has_ids = False
+    earlier_ids = frozenset[str]()
+    earlier_count = 0
+
+    def __init__(self, observer: StateObserver) -> None:
+        self.observer = observer
+
+    @property
+    def has_said_up(self) -> bool:
+        return self.observer.has_said_up
+
+    had_said_up = has_said_up
+
+    def list_arrivals(self, *, by_id: bool) -> list[Arrival]:
+        changes = self.observer.changes
+        return [Arrival(change.after, change.at) for change in changes if change.state is ReportedState.DOWN]

@@ -1,178 +1,188 @@
-"""Follow a monitor's log, in a file or in the output of a command, and match its lines."""
+"""Open the file, command or query of a `[monitor]` or `[[fault]]` table, and read a monitor's state in its lines."""
 
-import codecs
-import os
-import re
-import stat
+from collections import deque
 from pathlib import Path
-from typing import BinaryIO
 
-from comun.i18n.language import _
-from comun.inputs.text_reader import MIB, finish_lines, make_decoder
-from comun.reasons import describe_error
+from comun.errors import ConfigurationError, SuiteError
+from comun.i18n.language import _, get_text
+from comun.inputs.id_spelling import id_text
+from comun.inputs.text_reader import MIB
 from comun.secrets import mask
-from comun.shell import end_command, start_command
-from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
-from experimento.faults.observers.streams import open_shared, read_available
+from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.sources import Clock, Entry, Gap, Reading, Source
+from experimento.sources.command import EndingCommand, FollowedCommand
+from experimento.sources.file import LogFile
+from experimento.sources.lines import LinePattern, strip_colours
+from experimento.sources.polling import BackgroundSource, Listing, PolledSource
 from experimento.system.file import shell
+from experimento.system.file.fault_tables import CommandFault, Monitor
 
-_HISTORY = MIB  # bytes of an existing log that are read for the monitor's initial state
-_CHUNK = 4 * MIB  # bytes read in one poll
-_LONGEST = MIB  # characters of a line that are matched
-_FINGERPRINT = 256  # bytes before the read position that must stay the same
-_NOISE = re.compile(r"\x1b\[[0-9;]*[A-Za-z]|[\0\ufeff]")  # colours, the holes that truncation leaves, byte order marks
-_ENDING = re.compile(r"\r\n?|\n")
+LINE_PATIENCE = 1_000_000  # microseconds after which a line without an ending counts as whole
+_HISTORY = 16 * MIB  # bytes of an existing log that are read
+_EARLIER_LINES = 10_000  # that may show the monitor's initial state
+_PAUSE = 0.05  # seconds between two runs of a query or a command, by default
+_CELL_END = "\t"  # after the first column of a row
+
+
+class Log:
+    """A source of lines. The cells of a row form a line, with spaces between them."""
+
+    def __init__(self, source: Source, name: str, *, has_rows: bool = False) -> None:
+        self.name = mask(name)
+        self.has_rows = has_rows
+        self.is_missing = False  # its file does not exist
+        self._source = source
+        self._has_lines = False
+        self._first_problem = ""
+
+    @property
+    def has_exited(self) -> bool:
+        """Whether it is a followed command that has ended. A file or a table may still come back."""
+        return isinstance(self._source, FollowedCommand) and self._source.has_exited
+
+    def read_earlier(self, most: int | None = None) -> deque[str]:
+        """Return the last lines from before the run. A failure shows in the next reading."""
+        lines = deque[str](maxlen=most)
+        try:
+            lines.extend(self._source.read_earlier())
+        except SuiteError as exc:
+            self._first_problem = get_text(exc)
+        self._has_lines = bool(lines)
+        return lines
+
+    def read(self) -> Reading:
+        reading = self._source.read()
+        if self._first_problem:  # a reading in the background may not have failed yet
+            reading = reading._replace(problem=reading.problem or self._first_problem)
+            self._first_problem = ""
+        self.is_missing = reading.is_missing
+        self._has_lines |= bool(reading.entries)
+        return reading
+
+    def split_id(self, text: str) -> tuple[str, str]:
+        """Return the first column of a row or "", and the line."""
+        return (text.partition(_CELL_END)[0], text.replace(_CELL_END, " ", 1)) if self.has_rows else ("", text)
+
+    def doubt_emptiness(self) -> str:
+        """Return why the lack of lines may be a mistake in the experiment file, or ""."""
+        if self.is_missing:
+            return _("aún no existe; se leerá si aparece")
+        if self.has_rows and not self._has_lines:
+            return _("aún no tiene filas; una tabla o un archivo SQLite que no existe cuenta como vacío")
+        return ""
+
+    def close(self) -> None:
+        self._source.close()
+
+
+def open_log(table: CommandFault | Monitor, folder: Path, now: Clock, pause: float | None = None) -> Log:
+    """Start reading a table's `log`, `sql` or `command`. Raises SuiteError."""
+    if table.log:
+        return Log(LogFile(folder / table.log, now, _HISTORY), table.log)
+    pause = pause or _PAUSE
+    if table.sql:
+        rows = PolledSource(lambda: _list_rows(table, folder), now)
+        return Log(BackgroundSource(rows, now, pause), _name_database(table.database), has_rows=True)
+
+    name = mask(shell.get_program_name(table.command))
+    followed = FollowedCommand(table.command, folder, name, now)
+    try:
+        if not followed.is_listing():
+            _require_pattern(table, followed)
+            return Log(followed, name)
+    except BaseException:
+        followed.close()
+        raise
+    command = EndingCommand(table.command, folder, name, lists_errors=True)
+    return Log(BackgroundSource(PolledSource(command.fetch, now, command.close), now, pause), name)
+
+
+def _require_pattern(table: CommandFault | Monitor, command: FollowedCommand) -> None:
+    key = "down" if isinstance(table, Monitor) else "line"
+    if not (getattr(table, key) or command.has_exited):  # the exit code is then the better message
+        raise ConfigurationError(_("un «command» que no termina necesita «{key}»", key=key))
+
+
+def _list_rows(table: CommandFault | Monitor, folder: Path) -> Listing:
+    from experimento.sources.sql import list_rows  # noqa: PLC0415 only a query needs it
+
+    lines = []
+    for row in list_rows(table.database, table.sql, folder, during_load=True):
+        first, *others = ("" if cell is None else id_text(cell) for cell in row)
+        lines.append(f"{first}{_CELL_END}{' '.join(others)}" if others else first)
+    return Listing(lines)
+
+
+def _name_database(address: str) -> str:
+    """Return a database's name or file, without its server and credentials."""
+    return address.rpartition("@")[2].partition("?")[0].rpartition("/")[2] or "SQL"
+
+
+def quote_line(line: str) -> str:
+    return mask(strip_colours(line[: 100 * SHOWN]), end=SHOWN)
 
 
 class StatePatterns:
     """The regular expressions for a component's "down" and "up" lines. A line that matches both means down."""
 
     def __init__(self, down: str, up: str = "") -> None:
-        self._down = re.compile(down)
-        self._up = re.compile(up) if up else None
+        """Without `down`, every line that does not match `up` means down."""
+        self._down = LinePattern("[monitor] down", down) if down else None
+        self._up = LinePattern("[monitor] up", up) if up else None
         self.shows_up = bool(up)
 
-    def match(self, line: str) -> Reading:
-        excerpt = mask(line, end=SHOWN)
-        if self._down.search(line):
-            return Reading(ReportedState.DOWN, excerpt)
+    def classify(self, line: str) -> ReportedState:
+        """Raises SlowPattern."""
+        if self._down and self._down.search(line):
+            return ReportedState.DOWN
         if self._up and self._up.search(line):
-            return Reading(ReportedState.UP, excerpt, CERTAIN)
-        return Reading(ReportedState.OTHER, excerpt)
+            return ReportedState.UP
+        return ReportedState.OTHER if self._down else ReportedState.DOWN
+
+    def match(self, line: str, entry: Entry | None = None) -> MonitorReport:
+        state = self.classify(line)
+        return MonitorReport(state, quote_line(line), CERTAIN if state is ReportedState.UP else "", entry)
 
 
-class UnfinishedLine(str):
-    """A line without its ending. If it grows, it is returned again."""
+class MonitorLog:
+    """The state that a monitor reports in its lines or rows. The first reading has those from before the run."""
 
-    __slots__ = ()
-
-
-class LogDecoder:
-    """Split a growing byte stream into lines, in the encodings of `text_reader`."""
-
-    def __init__(self, head: bytes = b"") -> None:
-        """`head` is the start of the stream, if the first bytes that are fed come from its middle."""
-        self._head = head
-        self._unfed = b""
-        self._rest = ""
-        self._decoder: codecs.IncrementalDecoder | None = None
-        self._returned = ""  # the unfinished line, if it has been returned
-
-    def feed(self, data: bytes) -> list[str]:
-        """Return the lines that `data` completes, without blank ones.
-
-        A line without an ending is returned once it stops growing, which empty `data` shows.
-        """
-        is_idle = not data
-        if self._decoder is None:
-            self._unfed += data
-            if not self._unfed or (len(self._head + self._unfed) < 4 and not is_idle and not data.endswith(b"\n")):
-                return []  # too short to show a byte order mark
-            self._decoder = make_decoder(self._head or self._unfed)
-            data = self._unfed
-        *lines, rest = _ENDING.split(self._rest + self._decoder.decode(data))
-        self._rest = rest.lstrip("\0")[:_LONGEST]
-        if lines:
-            lines = lines[lines[0] == self._returned :]
-            self._returned = ""
-        ends_unfinished = is_idle and self._rest != self._returned
-        if ends_unfinished:
-            lines.append(self._rest)
-            self._returned = self._rest
-        lines = [_NOISE.sub("", finish_lines(line))[:_LONGEST] for line in lines]
-        if ends_unfinished:
-            lines[-1] = UnfinishedLine(lines[-1])
-        return [line for line in lines if line.strip()]
-
-
-class _OpenLog:
-    """An open log file and the position up to which it has been read."""
-
-    def __init__(self, path: Path, history: int | None) -> None:
-        """Start `history` bytes before the end, or at the start for None. Raises OSError."""
-        if not stat.S_ISREG(path.stat().st_mode):  # opening a pipe would block
-            raise OSError(0, _("no es un archivo normal"), str(path))
-        self.file: BinaryIO = open_shared(path)
-        self.status = os.fstat(self.file.fileno())
-        self._position = 0 if history is None else max(0, self.status.st_size - history) // 4 * 4  # whole characters
-        self._lines = LogDecoder(self.file.read(_FINGERPRINT) if self._position else b"")
-        self._tail = b""
-
-    def new_lines(self) -> list[str]:
-        """Raises OSError."""
-        self.file.seek(self._position - len(self._tail))
-        data = self.file.read(len(self._tail) + _CHUNK)
-        if not data.startswith(self._tail):  # truncated, and perhaps already longer than before
-            self._position = 0
-            self._lines = LogDecoder()
-            self._tail = b""
-            return self.new_lines()
-        new_data = data[len(self._tail) :]
-        self._position += len(new_data)
-        self._tail = data[-_FINGERPRINT:]
-        return self._lines.feed(new_data)
-
-
-class MonitorLogFile:
-    """A log file that may be missing, rotated or truncated."""
-
-    def __init__(self, path: Path, patterns: StatePatterns, name: str = "") -> None:
-        self.name = mask(name or str(path))
+    def __init__(self, log: Log, patterns: StatePatterns, now: Clock) -> None:
+        self.log = log
+        self.name = log.name
         self.shows_up = patterns.shows_up
-        self._path = path
+        self.until = now()  # nothing from before this time is still unread
+        self.absence = ""  # the error of a file that does not exist
         self._patterns = patterns
-        self._logs: list[_OpenLog] = []  # the current file last; a writer may still append to the one before it
+        self._now = now
+        self._gaps: list[Gap] = []
+        self._earlier = log.read_earlier(_EARLIER_LINES)
+        self._taken_line: Entry | None = None  # the unfinished line, once it has counted as whole
 
-    def read(self) -> list[Reading]:
-        lines: list[str] = []
-        errors = []
-        try:
-            if not self._logs or not os.path.samestat(self._path.stat(), self._logs[-1].status):
-                self._logs.append(_OpenLog(self._path, None if self._logs else _HISTORY))
-        except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, describe_error(exc))]
-        try:
-            for log in self._logs:
-                lines += log.new_lines()
-        except OSError as exc:
-            errors = [Reading(ReportedState.UNREADABLE, describe_error(exc))]
-        if len(self._logs) > 2:
-            self._logs.pop(0).file.close()
-        return [*map(self._patterns.match, lines), *errors]
+    def read(self) -> list[MonitorReport]:
+        """Raises SlowPattern."""
+        reading = self.log.read()
+        entries = [entry for entry in reading.entries if entry != self._taken_line]
+        self.until = reading.until
+        if (line := reading.unfinished) and line != self._taken_line:
+            if self._now() - line.latest >= LINE_PATIENCE:
+                self._taken_line = line
+                entries.append(line)
+            else:
+                self.until = min(self.until, line.earliest)
+        self._gaps += reading.gaps
+        self.absence = mask(reading.problem) if reading.is_missing else ""
+
+        reports = [self._patterns.match(self.log.split_id(text)[1]) for text in self._earlier]
+        self._earlier.clear()
+        reports += [self._patterns.match(self.log.split_id(entry.text)[1], entry) for entry in entries]
+        if reading.problem and not reading.is_missing:
+            reports.append(MonitorReport(ReportedState.UNREADABLE, reading.problem))
+        return reports
+
+    def take_gaps(self) -> list[Gap]:
+        gaps, self._gaps = self._gaps, []
+        return gaps
 
     def close(self) -> None:
-        while self._logs:
-            self._logs.pop().file.close()
-
-
-class LogCommand:
-    """The output of a shell command that follows a log."""
-
-    def __init__(self, command: str, folder: Path, patterns: StatePatterns) -> None:
-        """Start the command. Raises OSError."""
-        self.name = mask(shell.get_program_name(command))
-        self.shows_up = patterns.shows_up
-        self._patterns = patterns
-        self._lines = LogDecoder()
-        self._last = ""
-        self._output, writer = os.pipe()
-        try:
-            self._process = start_command(command, folder, stdout=writer, stderr=writer)
-        finally:
-            os.close(writer)
-
-    def read(self) -> list[Reading]:
-        code = self._process.poll()
-        data = b""
-        while len(data) < _CHUNK and (chunk := read_available(self._output, _CHUNK)):
-            data += chunk
-        readings = [self._patterns.match(line) for line in self._lines.feed(data)]
-        self._last = readings[-1].text if readings else self._last
-        if code is None:
-            return readings
-        why = _("«{program}» terminó con el código {code}", program=self.name, code=code)
-        return [*readings, Reading(ReportedState.UNREADABLE, f"{why}: {self._last}" if self._last else why)]
-
-    def close(self) -> None:
-        end_command(self._process)
-        os.close(self._output)
+        self.log.close()

@@ -4,9 +4,21 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from comun.secrets import mask
-from experimento.faults.observers import CERTAIN, Reading, ReportedState, Source
+from experimento.faults.observers import CERTAIN, MonitorReport, MonitorView, ReportedState
+from experimento.faults.observers.log import MonitorLog
+from experimento.runs.detection import Obstacle
+from experimento.sources import Gap
 
 BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rotation, only lowers the resolution
+
+
+def is_blind(gap: Gap) -> bool:
+    """Return whether the monitor could not be read, as opposed to the moment in which its log was emptied."""
+    return gap.end - gap.start > BLIND
+
+
+def describe_gap(gap: Gap) -> Obstacle:
+    return {"code": "unreadable" if is_blind(gap) else "gap", "detail": mask(gap.cause)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,18 +33,20 @@ class StateChange:
 class StateObserver:
     """The reported state of one component. It counts as up until the source says otherwise."""
 
-    def __init__(self, source: Source, now: Callable[[], int]) -> None:
+    def __init__(self, source: MonitorView, now: Callable[[], int]) -> None:
+        self.name = source.name
         self.shows_up = source.shows_up
         self.is_down = False
         self.changes: list[StateChange] = []
         self.read_at = now()  # the start of the last successful reading
+        self.until = self.read_at  # nothing from before this time is still unread
         self.down_at = 0  # the last reading that said "down"; 0: none
         self.confirmed_at = 0  # the last reading that proved "up"
         self.has_said_up = False
         self.is_live = False  # the source has had new content since the first reading
         self.problem = ""  # why the last reading failed
         self.last_text = self.down_text = ""
-        self.blind: list[tuple[int, int, str]] = []  # start, end and cause of each period without readings
+        self.gaps: list[Gap] = []  # the periods in which a report may have been missed
         self._source = source
         self._now = now
         self._evidence = self._baseline = ""
@@ -50,13 +64,17 @@ class StateObserver:
             (mask(reading.text) or "?" for reading in readings if reading.state is ReportedState.UNREADABLE), ""
         )
         if (cause := problem or self.problem) and at - self.read_at > BLIND:
-            if self.blind and self.blind[-1][0] == self.read_at:
-                self.blind.pop()
-            self.blind.append((self.read_at, at, cause))
+            if self.gaps and self.gaps[-1].start == self.read_at:
+                self.gaps.pop()
+            self.gaps.append(Gap(self.read_at, at, cause))
         self.problem = problem
         if not problem:
-            self.read_at = started
+            self.read_at = self.until = started
             self._has_read = True
+        if isinstance(self._source, MonitorLog):
+            self.gaps += self._source.take_gaps()
+            self.until = self._source.until
+            self.last_text = self.last_text or self._source.absence
 
     def keep_baseline(self) -> None:
         """Remember the current reading as the one of a healthy component."""
@@ -64,9 +82,10 @@ class StateObserver:
 
     def blind_time(self, start: int, end: int) -> int:
         """Return the microseconds between two timestamps in which the source could not be read."""
-        return sum(max(0, min(end, last) - max(start, first)) for first, last, _cause in self.blind)
+        return sum(max(0, min(end, gap.end) - max(start, gap.start)) for gap in self.gaps if is_blind(gap))
 
-    def _apply_reading(self, reading: Reading, at: int) -> None:
+    def _apply_reading(self, reading: MonitorReport, at: int) -> None:
+        after, at = (reading.entry.earliest, reading.entry.latest) if reading.entry else (self.read_at, at)
         self.last_text = reading.text
         self.is_live = self.is_live or self._has_read
         if reading.state is ReportedState.DOWN:
@@ -79,4 +98,4 @@ class StateObserver:
                 self.confirmed_at = at
         if reading.state is not ReportedState.OTHER and self.is_down != (reading.state is ReportedState.DOWN):
             self.is_down = not self.is_down
-            self.changes.append(StateChange(reading.state, self.read_at, at))
+            self.changes.append(StateChange(reading.state, after, at))

@@ -8,7 +8,7 @@ from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import heartbeat
 from comun.store.entries import DECODE_ERRORS
-from experimento.faults.observers import CERTAIN, Reading, ReportedState
+from experimento.faults.observers import CERTAIN, MonitorReport, ReportedState
 from experimento.faults.observers.url import TIMEOUT
 from experimento.system.evidence.monitor_api import MonitorApi
 
@@ -34,11 +34,11 @@ class SuitePanel:
         """Return the seconds between two heartbeats."""
         return heartbeat.PERIOD
 
-    def read(self) -> list[Reading]:
+    def read(self) -> list[MonitorReport]:
         try:
             return [self._classify(self._fetch_newest())]
         except HttpError as exc:
-            return [Reading(ReportedState.UNREADABLE, str(exc))]
+            return [MonitorReport(ReportedState.UNREADABLE, str(exc))]
         except DECODE_ERRORS:
             return [self._describe_unknown()]
 
@@ -52,7 +52,7 @@ class SuitePanel:
             self._newest = state
         return self._newest
 
-    def _classify(self, state: Mapping[str, Any]) -> Reading:
+    def _classify(self, state: Mapping[str, Any]) -> MonitorReport:
         has_broker = state["broker"]["ok"]
         if self.name == "broker":
             return self._describe(is_up=has_broker)
@@ -74,8 +74,12 @@ class SuitePanel:
         stations = [station for station in state["stations"] if (station["queue"] or station["id"]) == role]
         return int(stations[0]["workers"]) if stations else None
 
-    def _describe(self, *, is_up: bool) -> Reading:
-        return Reading(ReportedState.UP, self.name, CERTAIN) if is_up else Reading(ReportedState.DOWN, self.name)
+    def _describe(self, *, is_up: bool) -> MonitorReport:
+        return (
+            MonitorReport(ReportedState.UP, self.name, CERTAIN)
+            if is_up
+            else MonitorReport(ReportedState.DOWN, self.name)
+        )
 
-    def _describe_unknown(self) -> Reading:
-        return Reading(ReportedState.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))
+    def _describe_unknown(self) -> MonitorReport:
+        return MonitorReport(ReportedState.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))

@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import re
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
@@ -13,7 +12,8 @@ from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
-from experimento.faults.observers import CERTAIN, SHOWN, Reading, ReportedState
+from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.sources.lines import LinePattern
 from experimento.system.evidence.monitor_api import MonitorApi, NotFound
 from experimento.system.file.fault_tables import Monitor
 
@@ -31,13 +31,13 @@ class StateUrl:
         self._monitor = monitor
         self._headers = {**({"Authorization": f"Bearer {monitor.token}"} if monitor.token else {}), **monitor.headers}
 
-    def read(self) -> list[Reading]:
+    def read(self) -> list[MonitorReport]:
         try:
             return [classify_response(self._fetch(), self._monitor)]
         except TimeoutError:
-            return [Reading(ReportedState.UNREADABLE, _("no responde"))]
+            return [MonitorReport(ReportedState.UNREADABLE, _("no responde"))]
         except (HttpError, ConfigurationError) as exc:
-            return [Reading(ReportedState.UNREADABLE, mask(str(exc)))]
+            return [MonitorReport(ReportedState.UNREADABLE, mask(str(exc)))]
 
     def find_missing_key(self) -> str:
         """Describe a pointer of `where` that the response lacks; "" if it has them all or cannot be read."""
@@ -64,38 +64,42 @@ class StateUrl:
         return fetch(self._monitor.url, timeout=TIMEOUT, headers=self._headers)
 
 
-def classify_response(response: Response, monitor: Monitor) -> Reading:
+def classify_response(response: Response, monitor: Monitor) -> MonitorReport:
     """Return the state that a response shows."""
     status = response.status
     body = decode_text(response.body)
     if status // 100 not in (2, 5) and status not in monitor.status:
-        return Reading(ReportedState.UNREADABLE, f"HTTP {status}")
+        return MonitorReport(ReportedState.UNREADABLE, f"HTTP {status}")
     reads_body = bool(monitor.where or monitor.down or monitor.up)
     document = parse_json(response.body, MISSING) if monitor.where else None
     if document is MISSING or (reads_body and response.unread):
-        return Reading(
+        return MonitorReport(
             ReportedState.UNREADABLE, response.unread or _("la respuesta (HTTP {status}) no es JSON", status=status)
         )
     values = {pointer: value_at(document, pointer) for pointer in monitor.where}
     excerpt = json.dumps(values, ensure_ascii=False) if values else body
     text = " ".join(f"HTTP {status} {mask(excerpt, end=4 * SHOWN)}".split())[:SHOWN]
     if _is_down(status, body, document, monitor):
-        return Reading(ReportedState.DOWN, text)
-    if monitor.up and re.search(monitor.up, body):
-        return Reading(ReportedState.UP, text, CERTAIN)
+        return MonitorReport(ReportedState.DOWN, text)
+    if monitor.up and _has_match("up", monitor, body):
+        return MonitorReport(ReportedState.UP, text, CERTAIN)
     has_values = bool(values) and None not in values.values()
     if status >= HTTPStatus.MULTIPLE_CHOICES and not has_values:  # an error of the monitor itself
-        return Reading(ReportedState.UNREADABLE, text)
+        return MonitorReport(ReportedState.UNREADABLE, text)
     evidence = excerpt if has_values else "" if reads_body else hashlib.sha256(response.body).hexdigest()
-    return Reading(ReportedState.OTHER, text) if monitor.up else Reading(ReportedState.UP, text, evidence)
+    return MonitorReport(ReportedState.OTHER, text) if monitor.up else MonitorReport(ReportedState.UP, text, evidence)
 
 
 def _is_down(status: int, body: str, document: object, monitor: Monitor) -> bool:
     """Return whether every given condition holds. Without any, a missing `up` or else a 5xx status means down."""
     if monitor.status or monitor.where or monitor.down:
         has_status = not monitor.status or status in monitor.status
-        return has_status and json_matches(monitor.where, document) and re.search(monitor.down, body) is not None
-    return re.search(monitor.up, body) is None if monitor.up else status >= HTTPStatus.INTERNAL_SERVER_ERROR
+        return has_status and json_matches(monitor.where, document) and _has_match("down", monitor, body)
+    return not _has_match("up", monitor, body) if monitor.up else status >= HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+def _has_match(key: str, monitor: Monitor, body: str) -> bool:
+    return LinePattern(f"[monitor] {key}", getattr(monitor, key)).search(body) is not None
 
 
 _TICK = 1.0  # seconds between two evaluations of the monitor's alerts
@@ -120,16 +124,16 @@ class SuiteTarget:
             raise SuiteError(_("no se pudo leer el monitor: {detail}", detail=exc)) from exc
         return max(_TICK, *(float(target.get(key) or 0) for key in ("interval", "period")))
 
-    def read(self) -> list[Reading]:
+    def read(self) -> list[MonitorReport]:
         try:
             target = self._api.target(self.name)
         except HttpError as exc:
-            return [Reading(ReportedState.UNREADABLE, str(exc))]
+            return [MonitorReport(ReportedState.UNREADABLE, str(exc))]
         if target.get("state") == "up":
-            return [Reading(ReportedState.UP, self.name, CERTAIN)]
+            return [MonitorReport(ReportedState.UP, self.name, CERTAIN)]
         if target.get("state") == "down":
-            return [Reading(ReportedState.DOWN, self.name)]
-        return [Reading(ReportedState.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))]
+            return [MonitorReport(ReportedState.DOWN, self.name)]
+        return [MonitorReport(ReportedState.UNREADABLE, _("aún no conoce el estado de «{name}»", name=self.name))]
 
     def close(self) -> None:
         """Each reading has its own connection."""

@@ -15,10 +15,13 @@ from experimento.system.file.values import Address, Command, ComponentAddress, C
 COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks
 MOST_REPETITIONS = 10_000
 _CONFIRM_KEYS = ("confirm_url", "confirm_command")
-_SOURCES = ("log", "command", "url", "target")
+_LOGS = ("log", "command", "sql")
+_SOURCES = (*_LOGS, "url", "target")
 _ONLY_FOR = {  # key of `[monitor]` → the sources that use it
     **dict.fromkeys(("status", "where", "headers", "token"), ("url",)),
-    **dict.fromkeys(("down", "up"), ("log", "command", "url")),
+    **dict.fromkeys(("down", "up"), (*_LOGS, "url")),
+    "database": ("sql",),
+    "sql": ("database",),
 }
 
 
@@ -33,15 +36,22 @@ class CommandFault(Table):
     log: str = ""
     """Instead of `inject` and `undo`: the file in which the system logs its own faults."""
     command: Command = ""
-    """Instead of `log`: a shell command that keeps printing it."""
+    """Instead of `log`: a shell command that keeps printing it, or that prints it and exits."""
+    sql: str = ""
+    """Instead of `log`: a query with a row for each fault. Its first column is the fault's id."""
+    database: str = ""
+    """For `sql`: SQLAlchemy database URL."""
     line: Expression = ""
-    """Regular expression for the line of a fault. A group `id`, here and in `down`, pairs it with its alarm."""
+    """Regular expression for the line of a fault. A group `id`, here and in `down`, pairs it with its alarm.
+
+    Optional for `sql`, and for a `command` that exits: each row or line is then a fault.
+    """
     component: str = ""
     """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
     lasts: PositiveTime = 5.0
     """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default.
 
-    With `line`: lines closer than this are one fault. By default each is one.
+    For a system's own faults: lines closer than this are one fault. By default each is one.
     """
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`."""
@@ -54,14 +64,12 @@ class CommandFault(Table):
     def _is_complete(self) -> Self:
         if not NAME.fullmatch(self.name):
             raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
-        if self.log or self.command or self.line:
+        if self.source or self.line or self.database:
             self._check_log()
             return self
         for key in ("inject", "undo"):
             if key not in self.model_fields_set:
-                raise ValueError(
-                    _("falta «{key}»: un fallo lleva inject y undo, o bien line con log o command", key=key)
-                )
+                raise ValueError(_("falta «{key}»: un fallo lleva inject y undo, o bien log, command o sql", key=key))
             if not getattr(self, key):
                 raise ValueError(_("«{key}» no puede estar vacío", key=key))
         if self.confirm_key:
@@ -71,12 +79,18 @@ class CommandFault(Table):
     def _check_log(self) -> None:
         for key in ("inject", "undo", "recovers", *_CONFIRM_KEYS):
             if key in self.model_fields_set:
-                raise ValueError(_("«{key}» es de un fallo inyectado, y no va con log, command ni line", key=key))
-        self._one_of("log", "command")
-        if not self.line:
-            raise ValueError(_("«{one}» necesita «{other}»", one="log" if self.log else "command", other="line"))
-        if re.search(self.line, ""):
+                raise ValueError(_("«{key}» es de un fallo inyectado, y no va con log, command, sql ni line", key=key))
+        self._one_of(*_LOGS)
+        for key, needed_key in (("log", "line"), ("sql", "database"), ("database", "sql")):
+            if getattr(self, key) and not getattr(self, needed_key):
+                raise ValueError(_("«{one}» necesita «{other}»", one=key, other=needed_key))
+        if self.line and re.search(self.line, ""):
             raise ValueError(_("«{key}» coincide hasta con una línea vacía", key="line"))
+
+    @property
+    def source(self) -> str:
+        """The key through which the system's own faults are read; empty for an injected fault."""
+        return next((key for key in _LOGS if getattr(self, key)), "")
 
     @property
     def confirm_key(self) -> str:
@@ -85,21 +99,31 @@ class CommandFault(Table):
 
 
 class Monitor(Table):
-    """The monitor whose detection is measured, read through exactly one of `log`, `command`, `url` and `target`.
+    """The monitor whose detection is measured, read through one of `log`, `command`, `sql`, `url` and `target`.
 
     `{component}` is replaced by the process or component that the fault breaks.
     """
 
     log: str = ""
-    """The monitor's log file. It may be rotated or truncated."""
+    """The monitor's log file. It may be rotated, emptied or trimmed."""
     command: Command = ""
-    """Shell command that keeps printing the monitor's log, such as `docker compose logs -f --tail 0 monitor`."""
+    """Shell command that keeps printing the monitor's log, such as `docker compose logs -f --tail 0 monitor`.
+
+    One that prints it and exits with 0 is run for each reading.
+    """
+    sql: str = ""
+    """Query with a row for each alarm. Its first column is the alarm's id."""
+    database: str = ""
+    """For `sql`: SQLAlchemy database URL."""
     url: Address = ""
     """URL that shows the component's state. Without `status`, `where` and `down`, any 5xx status means down."""
     target: str = ""
     """Name of a target of this suite's own monitor, which must be running."""
     down: Expression = ""
-    """Regular expression for a log line, or for the response body, that reports the component as down."""
+    """Regular expression for a log line, or for the response body, that reports the component as down.
+
+    Optional for `sql`, and for a `command` that exits: each row or line that does not match `up` is then an alarm.
+    """
     up: Expression = ""
     """Regular expression for a log line, or for the response body, that reports the component as up."""
     status: tuple[Annotated[Count, Field(ge=100, le=599)], ...] = ()
@@ -118,7 +142,7 @@ class Monitor(Table):
     For a system's own faults without ids: half the median gap between them, or the required time if that is longer.
     """
     poll: Annotated[PositiveTime, Field(le=60)] | None = None
-    """Interval between two readings of the monitor. Default: 10 ms for a log, 50 ms otherwise."""
+    """Interval between two readings of the monitor. Default: 10 ms for a file or a command, 50 ms otherwise."""
     repeat: Annotated[Count, Field(ge=1, le=MOST_REPETITIONS)] | None = None
     """Number of repetitions. Default: enough to decide the requirements, at least 20."""
 
@@ -128,7 +152,7 @@ class Monitor(Table):
         for key, sources in _ONLY_FOR.items():
             if getattr(self, key) and not any(getattr(self, source) for source in sources):
                 raise ValueError(_("«{one}» necesita «{other}»", one=key, other="» / «".join(sources)))
-        if (self.log or self.command) and not self.down:
+        if self.log and not self.down:
             raise ValueError(_("«{one}» necesita «{other}»", one=self.source, other="down"))
         for key in ("down", "up"):
             if getattr(self, key) and re.search(getattr(self, key), "") and not self.url:

@@ -14,10 +14,11 @@ from comun.errors import SuiteError
 from comun.http.client import Response
 from experimento.faults import detection, target
 from experimento.faults.observers import ReportedState
-from experimento.faults.observers.log import LogCommand, MonitorLogFile, StatePatterns
+from experimento.faults.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
 from experimento.faults.observers.url import StateUrl, SuiteTarget, classify_response
 from experimento.faults.target import FaultScope
 from experimento.system.file.fault_tables import Monitor
+from experimento.workload.load import MonotonicClock
 from tests.support.waiting import free_port, wait_until
 
 PATTERNS = StatePatterns("^réplica caída$", "réplica activa")
@@ -30,8 +31,17 @@ def path(tmp_path):
 
 
 @pytest.fixture
-def log(path):
-    with closing(MonitorLogFile(path, PATTERNS)) as source:
+def clock():
+    return SimpleNamespace(now=0)
+
+
+def open_monitor(folder, now, **table):
+    return closing(MonitorLog(open_log(Monitor(down="x", **table), folder, now), PATTERNS, now))
+
+
+@pytest.fixture
+def log(path, clock):
+    with open_monitor(path.parent, lambda: clock.now, log=path.name) as source:
         yield source
 
 
@@ -61,9 +71,11 @@ def test_lines_that_another_program_appends_are_read_in_its_encoding(path, log, 
     assert states(log) == [ReportedState.DOWN, ReportedState.UP, *[ReportedState.DOWN] * 9]
 
 
-def test_a_line_without_an_ending_is_read_once_when_it_stops_growing(path, log):
+def test_a_line_without_an_ending_is_read_once_when_it_stops_growing(path, log, clock):
     append(path, DOWN.strip())
-    assert [states(log) for _poll in range(3)] == [[], [ReportedState.DOWN], []]
+    assert [states(log), states(log)] == [[], []]
+    clock.now += LINE_PATIENCE
+    assert [states(log), states(log)] == [[ReportedState.DOWN], []]
     append(path, "\n" + UP)
     assert states(log) == [ReportedState.UP]
 
@@ -74,19 +86,21 @@ def test_colours_null_bytes_and_binary_lines_do_not_hide_a_report(path, log):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
-def test_only_the_end_of_a_long_log_is_read(path, log, encoding):
-    append(path, UP + ("x" * 999 + "\n") * 1_500 + DOWN, encoding)
-    assert [state for state in states(log) if state is not ReportedState.OTHER] == [ReportedState.DOWN]
+def test_only_the_end_of_a_long_log_is_read(path, encoding):
+    append(path, UP + ("x" * 9_999 + "\n") * 1_700 + DOWN, encoding)
+    with open_monitor(path.parent, lambda: 0, log=path.name) as log:
+        assert [state for state in states(log) if state is not ReportedState.OTHER] == [ReportedState.DOWN]
 
 
-def test_a_rotated_log_loses_no_line_of_either_file(path, log):
+def test_a_rotated_log_loses_no_line_of_either_file(path, log, clock):
     append(path, UP)
     assert states(log) == [ReportedState.UP]
     old = path.rename(path.with_suffix(".1"))
     append(old, DOWN)
-    assert states(log) == [ReportedState.DOWN, ReportedState.UNREADABLE]
+    assert states(log) == [ReportedState.DOWN]
     append(path, "otra\n")
     assert states(log) == [ReportedState.OTHER]
+    clock.now += 1_000_000
     append(old, UP)  # the monitor has not reopened its log yet
     append(path, DOWN, "utf-8")
     assert states(log) == [ReportedState.UP, ReportedState.DOWN]
@@ -101,21 +115,36 @@ def test_a_truncated_log_is_read_from_its_start_even_if_it_has_grown(path, log, 
     assert states(log)[0] is ReportedState.DOWN
 
 
-def test_a_missing_log_or_a_folder_is_unreadable_with_its_path(path, log):
-    for _attempt in ("missing", "folder"):
-        (reading,) = log.read()
-        assert (reading.state, str(path) in reading.text) == (ReportedState.UNREADABLE, True)
-        path.mkdir(exist_ok=True)
+def test_a_missing_log_is_empty_and_a_folder_is_unreadable_with_its_path(path, log):
+    assert (log.read(), str(path) in log.absence) == ([], True)
+    path.mkdir()
+    (reading,) = log.read()
+    assert (reading.state, str(path) in reading.text) == (ReportedState.UNREADABLE, True)
 
 
 def test_the_output_of_a_command_is_followed_until_it_exits(tmp_path):
     seen = []
     command = "echo réplica caída; until [ -e end ]; do sleep 0.05; done; echo no such service >&2; exit 3"
-    with closing(LogCommand(command, tmp_path, PATTERNS)) as source:
-        assert wait_until(source.read, 10)[0].state is ReportedState.DOWN
+    with open_monitor(tmp_path, MonotonicClock().now, command=command) as source:
+        assert source.read()[0].state is ReportedState.DOWN
         (tmp_path / "end").touch()
         wait_until(lambda: seen.extend(source.read()) or (seen and seen[-1].state is ReportedState.UNREADABLE), 10)
     assert seen[-1].text == "«echo» terminó con el código 3: no such service"
+
+
+def test_a_command_that_exits_at_once_is_run_for_each_reading(path):
+    append(path, UP)
+    with open_monitor(path.parent, MonotonicClock().now, command=f"cat {path.name}") as source:
+        assert states(source) == [ReportedState.UP]
+        for _alarm in range(2):
+            append(path, DOWN)
+            assert wait_until(lambda: states(source), 10) == [ReportedState.DOWN]
+
+
+def test_a_command_that_fails_at_once_is_never_started_again(tmp_path):
+    with open_monitor(tmp_path, MonotonicClock().now, command="echo >> starts; exit 1") as source:
+        assert [states(source) for _poll in range(3)] == [[ReportedState.UNREADABLE]] * 3
+    assert (tmp_path / "starts").read_text() == "\n"
 
 
 WHERE = {"where": {"/db/up": False}}
@@ -164,6 +193,8 @@ def test_a_url_that_refuses_is_unreadable_and_its_name_has_no_secret():
         ({"log": "a"}, "«log» necesita «down»"),
         ({"log": "a", "down": "x|"}, "coincide hasta con una línea vacía"),
         ({"log": "a", "down": "x", "status": [503]}, "«status» necesita «url»"),
+        ({"sql": "SELECT 1"}, "«sql» necesita «database»"),
+        ({"log": "a", "down": "x", "database": "sqlite:///a"}, "«database» necesita «sql»"),
         ({"target": "a", "down": "x"}, "«down» necesita"),
     ],
 )
@@ -175,7 +206,7 @@ def test_an_incomplete_monitor_table_is_refused(table, message):
 @pytest.mark.parametrize(
     ("content", "passed", "message"),
     [
-        (None, False, "no se pudo leer"),
+        (None, None, "aún no existe"),
         ("db UP\ndb DOWN\n", False, "por caído"),
         ("db DOWN\ndb UP\n", True, "se puede leer"),
         ("Address already in use\n", None, "la última: Address already in use"),

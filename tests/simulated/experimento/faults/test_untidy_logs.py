@@ -1,0 +1,63 @@
+"""A system's own faults count once each, however their logs are trimmed, emptied or printed again."""
+
+import random
+
+import pytest
+
+from experimento.faults.pairing import SECOND, Arrival, PairingRules, drop_reprints, pair_lines
+from tests.support.self_failing import SelfFailing
+
+
+def make_voter(**changes):
+    return SelfFailing(**{"has_ids": True, "tick": 0.5, "fails": 0.3, "lag": 0.05, "seconds": 75} | changes)
+
+
+def list_outcomes(system, folder):
+    observations = system.observe(folder)
+    assert observations["false_alarms"] == []
+    return [repetition["failure"]["outcome"] for repetition in observations["repetitions"]]
+
+
+def test_the_old_lines_of_a_trimmed_log_do_not_count_again(tmp_path):
+    system = make_voter(misses=0.5, has_earlier_run=True, trims_to=400)
+    outcomes = list_outcomes(system, tmp_path)
+    assert len(system.lags) - 1 <= len(outcomes) <= len(system.lags)  # one may be in the gap
+    assert system.missed - 2 <= outcomes.count("missed") <= system.missed
+
+
+def test_an_alarm_that_is_emptied_away_is_unobserved_and_not_missed(tmp_path):
+    outcomes = list_outcomes(make_voter(empties_every=1), tmp_path)
+    assert set(outcomes) == {"seen", "unobserved"}
+
+
+def test_equal_alarms_whose_ending_comes_with_the_next_are_each_seen_in_time(tmp_path):
+    system = make_voter(has_ids=False, tick=2.0, ends_line_late=True, has_same_text=True, fails=0.1, seconds=200)
+    repetitions = system.observe(tmp_path)["repetitions"]
+    assert {repetition["failure"]["outcome"] for repetition in repetitions} == {"seen"}
+    assert max(repetition["failure"]["at"] - repetition["failure"]["start"] for repetition in repetitions) < SECOND / 5
+
+
+def arrive(seconds, name):
+    return Arrival(round((seconds - 0.01) * SECOND), round(seconds * SECOND), str(name))
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_reprinted_rows_count_once_and_old_ones_never(order):
+    old_ids = ["a", "b", "c"]
+    lines = [arrive(second, name) for second in range(1, 61) for name in [*old_ids, *range(second // 3)][::order]]
+    assert [line.id for line in drop_reprints(lines, old_ids)] == list(map(str, range(20)))
+
+
+@pytest.mark.parametrize("together", [1, 20])  # the second is a buffered log
+def test_the_faults_of_a_few_components_are_no_reprints(together):
+    draw = random.Random(1)
+    lines = [arrive(number // together * 2, f"engine-{draw.randrange(3)}") for number in range(100)]
+    assert drop_reprints(lines, ()) == lines
+
+
+@pytest.mark.parametrize("has_ids", [True, False])  # whether the alarms have them too
+def test_an_id_that_is_logged_again_later_is_one_fault(has_ids):
+    faults = sorted(arrive(10 * number + delay, number) for number in range(1, 21) for delay in (0, 2, 4))
+    alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
+    pairing = pair_lines(faults, alarms, PairingRules(0, 210 * SECOND, 230 * SECOND, has_ids))
+    assert [fault.answer for fault in pairing.faults] == alarms
