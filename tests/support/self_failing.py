@@ -34,6 +34,7 @@ class SelfFailing:
     cries: float = 0.0  # the share of healthy ticks with an alarm
     dies_at: float | None = None  # the monitor writes nothing from then on
     lines: int = 1  # of each fault
+    line_gap: float = 0.0  # between two lines of one fault
     buffers: tuple[str, ...] = ()  # the logs that are written in blocks of 4,096 bytes
     is_one_log: bool = False
     has_earlier_run: bool = False  # its lines are still there, and its ids also began at 1
@@ -90,7 +91,8 @@ class SelfFailing:
             if is_alive and not self.has_same_text:
                 yield at, "alarms", f"revisión {number} sin novedad, señor"
             if failing[number]:
-                yield from [(at, "faults", f"falló {number} del motor")] * self.lines
+                for line in range(self.lines):
+                    yield at + line * self.line_gap, "faults", f"falló {number} del motor"
                 if not self.has_ids and failing[number + 1]:
                     silent_for += self.tick
                     continue
