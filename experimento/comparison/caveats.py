@@ -13,6 +13,7 @@ from experimento.comparison.two_runs import Change, Figure
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.circumstances import doubt_injection
+from experimento.judgement.detection import explain_early_end
 from experimento.judgement.interventions import explain_replaced_receptors
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output.document import Text
@@ -106,7 +107,7 @@ def _list_doubts(judged: JudgedRun) -> list[str]:
     if shares := summary.get("masked", {}).get("unavailable"):  # its bound on a rise is for the run's own report
         in_full = wording.explain_possible_rise(shares)
         doubts = [doubt.replace(in_full, wording.explain_added_answers(shares)) for doubt in doubts]
-    doubts += [summary.get("detection", {}).get("stopped", ""), *summary.get("problems", ())]
+    doubts += [explain_early_end(judged.run.detection) if judged.run.detection else "", *summary.get("problems", ())]
     return [*doubts, *(warning for warning in summary["run"]["warnings"] if warning not in _list_problems(judged))]
 
 

@@ -196,8 +196,8 @@ def _list_fault_names(run: Run) -> list[str]:
     """Return the faults of a run. Its events also name those of an earlier release, or of another terminal."""
     if fault := run.plan.get("fault"):
         return [fault["name"]]
-    if run.observations:
-        return [run.observations["fault"]]
+    if run.detection:
+        return [run.detection.name]
     return sorted({event.name for event in run.events if event.kind is EventKind.INJECTED})
 
 
@@ -394,7 +394,7 @@ def _list_unrecorded(runs: Sequence[Run]) -> list[str]:
 def _iter_unrecorded(run: Run) -> Iterator[str]:
     made_with = get_provenance(run)
     is_suite = is_suite_tested(run)
-    if "experiment_file" not in run.plan and (run.observations or not is_suite):
+    if "experiment_file" not in run.plan and (run.detection or not is_suite):
         yield _("el archivo del experimento")
     if "fault" not in run.plan and _list_fault_names(run):
         yield _("la definición del fallo")

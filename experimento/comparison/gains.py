@@ -17,14 +17,14 @@ from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_wor
 from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import Change
 from experimento.exits import Exit
-from experimento.judgement.detection import is_untimed
+from experimento.judgement.detection import Detection, read_detection
 from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
-from experimento.judgement.models import Detection
 from experimento.judgement.time_without_service import measure_outages
 from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings
 from experimento.runs.edits import warn_of_edits_during_load
+from experimento.runs.fault_record import FaultRecord, ReportOutcome
 from experimento.stats.intervals import Flags, ShareSample, binomial_p_value, bound_rise
 from experimento.stats.metrics import Benefit
 from experimento.stats.requirements import Requirement
@@ -154,7 +154,7 @@ def _has_system_change(test: JudgedSides) -> bool:
     differences = test.differences
     if not differences.is_only_monitor_timing:
         return bool(differences.of_system or differences.files)
-    before, after = ([detection["period"] for detection in list_detections(side)] for side in test.sides)
+    before, after = ([record.period for record in _list_records(side)] for side in test.sides)
     known_before = [period for period in before if period]
     known_after = [period for period in after if period]
     return bool(known_before and known_after) and max(known_after) < min(known_before)
@@ -251,16 +251,20 @@ def _compare_rates(before: int, exposure_before: float, after: int, exposure_aft
 
 
 def list_detections(side: Side) -> list[Detection]:
-    return [judged.summary["detection"] for judged in side if "detection" in judged.summary]
+    return [detection for judged in side if (detection := read_detection(judged.summary))]
+
+
+def _list_records(side: Side) -> list[FaultRecord]:
+    return [judged.run.detection for judged in side if judged.run.detection]
 
 
 def _list_detection_times(side: Side) -> list[float]:
     """Return the microseconds of each observed repetition; infinite for a miss."""
     return [
-        inf if repetition["detection"] is None else repetition["detection"]
-        for detection in list_detections(side)
-        for repetition in detection["repetitions"]
-        if repetition["outcome"] in ("seen", "missed")
+        inf if start.delay is None else start.delay
+        for record in _list_records(side)
+        for start in record.failures.members
+        if start.outcome is not ReportOutcome.UNOBSERVED
     ]
 
 
@@ -269,18 +273,22 @@ def _compare_detections(test: JudgedSides, _requirement: Requirement | None) -> 
 
     A monitor seems faster if it is read more often, and misses less if it is given longer.
     """
-    before, after = (list_detections(side) for side in test.sides)
-    detections = [*before, *after]
-    if any("own" in detection for detection in detections):
-        if any(_is_pairing_doubtful(detection) for detection in detections):
-            return Change.UNKNOWN
-        # Among hundreds of equally quick alarms, a rank test hardly notices the misses.
-        if (change := _compare_misses(before, after)).is_real:
-            return change
-        if any(map(is_untimed, detections)):
-            return compare_false_alarms(test)
-    timeout = min(detection["timeout"] for detection in (*before, *after))
-    polls = [detection["poll"] for detection in (*before, *after)]
+    before, after = (_list_records(side) for side in test.sides)
+    records = [*before, *after]
+    if any(record.stray_chance >= _DOUBTFUL_CHANCE for record in records):
+        return Change.UNKNOWN
+    if any(detection.close_lines for detection in list_detections(test.runs)):
+        return Change.UNKNOWN  # a system that logs fewer lines for each fault would seem to be missed less
+    timeout = min(record.timeout for record in records)
+    # A system may make hundreds of faults. Among their equally quick alarms, a rank test hardly notices the misses.
+    if (
+        any(record.planned is None for record in records)
+        and (change := _compare_misses(before, after, timeout)).is_real
+    ):
+        return change
+    if not all(record.is_timed for record in records):
+        return compare_false_alarms(test)
+    polls = [record.poll for record in records]
     times = [[time if time <= timeout else inf for time in _list_detection_times(side)] for side in test.sides]
     before_times, after_times = (_Times(side_times, side_times) for side_times in times)
     delay = _measure_extra_delay(test, _measure_time_to_inject)
@@ -290,19 +298,15 @@ def _compare_detections(test: JudgedSides, _requirement: Requirement | None) -> 
     return compare_false_alarms(test)
 
 
-def _is_pairing_doubtful(detection: Detection) -> bool:
-    return "own" in detection and detection["own"]["chance"] >= _DOUBTFUL_CHANCE
-
-
-def _compare_misses(before: Sequence[Detection], after: Sequence[Detection]) -> Change:
+def _compare_misses(before: Sequence[FaultRecord], after: Sequence[FaultRecord], timeout: int) -> Change:
     """A fault that was not observed may have been missed, and so may one that was only given more time."""
-    shortest = min(detection["timeout"] for detection in (*before, *after))
 
-    def count_misses(side: Sequence[Detection]) -> tuple[int, int, int]:
-        faults = [repetition for detection in side for repetition in detection["repetitions"]]
-        certain = sum(fault["outcome"] == "missed" for fault in faults)
-        possible = sum(fault["outcome"] != "seen" or (fault["detection"] or 0) > shortest for fault in faults)
-        return certain, possible, len(faults)
+    def count_misses(side: Sequence[FaultRecord]) -> tuple[int, int, int]:
+        faults = sum(len(record.faults) for record in side)
+        certain = sum(record.failures.missed for record in side)
+        unobserved = sum(record.failures.unobserved for record in side)
+        slow = sum(time > timeout for record in side for time in record.detection_times)
+        return certain, certain + unobserved + slow, faults
 
     least_before, most_before, faults_before = count_misses(before)
     least_after, most_after, faults_after = count_misses(after)
@@ -313,12 +317,12 @@ def _compare_misses(before: Sequence[Detection], after: Sequence[Detection]) -> 
 
 
 def compare_false_alarms(test: JudgedSides) -> Change:
-    before, after = ([detection["false_alarms"] for detection in list_detections(side)] for side in test.sides)
+    before, after = (_list_records(side) for side in test.sides)
     return _compare_rates(
-        sum(alarms["count"] or 0 for alarms in before),
-        sum(alarms["healthy"] for alarms in before),
-        sum(alarms["count"] or 0 for alarms in after),
-        sum(alarms["healthy"] for alarms in after),
+        sum(len(record.false_alarms) for record in before),
+        sum(record.healthy for record in before),
+        sum(len(record.false_alarms) for record in after),
+        sum(record.healthy for record in after),
     )
 
 

@@ -58,8 +58,7 @@ class JudgedRun:
 
     @property
     def fault_span(self) -> FaultSpan | None:
-        is_own = "own" in self.summary.get("detection", ())  # its two times only enclose the run
-        if self.fault and self.fault.keys() >= {"injected", "undone"} and not is_own:
+        if self.fault and self.fault.keys() >= {"injected", "undone"}:
             return self.fault["injected"], self.fault["undone"]
         return None
 
@@ -67,7 +66,7 @@ class JudgedRun:
     def holds(self) -> list[int]:
         """The microseconds for which the tool kept each injection; 0 for one that has no duration, such as a kill."""
         injection = self.run.injection
-        if self.run.observations is None and injection and injection["undoing"]:
+        if self.run.detection is None and injection and injection["undoing"]:
             hold = injection["undoing"] - injection["injected"]
             return [hold if hold >= INSTANT else 0]
         return [fault.undoing - fault.injected for fault in list_active_faults(self.run)]
@@ -80,8 +79,8 @@ class JudgedRun:
         if "is_unconfirmed" in self.fault:
             return self.fault["is_unconfirmed"]
         is_command = not _BUILT_IN_FAULT.fullmatch(self.fault["fault"])
-        is_unchecked = self.run.observations.get("unchecked") if self.run.observations else is_command
-        return bool(is_unchecked) and has_fault_left_no_trace(self.summary)
+        is_unchecked = self.run.detection.is_unchecked if self.run.detection else is_command
+        return is_unchecked and has_fault_left_no_trace(self.summary)
 
     @property
     def is_cut_short(self) -> bool:

@@ -1,12 +1,12 @@
 """The parts of a first screen that the page of one run shares with the before-and-after page."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 
 from comun.i18n.figures import percent
 from comun.i18n.language import N_, _
 from experimento.comparison.judged import JudgedRun, Side
-from experimento.comparison.statements import describe_procedure, spell_requirement, state_results
+from experimento.comparison.statements import describe_procedure, state_results
 from experimento.judgement import wording
 from experimento.output.document import (
     Document,
@@ -21,6 +21,7 @@ from experimento.output.document import (
     join,
 )
 from experimento.reports.judge_folder import read_requirements
+from experimento.reports.requirements import explain_in_sentences, spell_requirement
 from experimento.stats.metrics import Metric
 from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict
@@ -29,11 +30,10 @@ Row = Sequence[Text]
 quote = partial(Untrusted, limit=1_000)
 
 
-def build_run_opening(
-    judged: JudgedRun, fault_name: str, fault_title: str, chart: Document, reasons: Mapping[str, Text]
-) -> Document:
-    """Return what was done in one run, its figures and chart, and its requirements with their `reasons`, by text."""
+def build_run_opening(judged: JudgedRun, fault_name: str, fault_title: str, chart: Document) -> Document:
+    """Return what was done in one run, its figures and chart, and its requirements with their reasons."""
     requirements = read_requirements(judged.run)
+    reasons = {text: explain_in_sentences(item, judged.summary) for text, item in judged.results.items()}
     rows = [
         [*row, reasons.get(requirement.text, "")]
         for requirement, row in zip(requirements, list_requirement_rows(requirements, [[judged]]), strict=True)

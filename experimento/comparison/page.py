@@ -13,7 +13,7 @@ from comun.i18n.language import N_, _
 from experimento.comparison.caveats import SIDE_TITLES, describe_test_changes, iter_alarms, iter_limits, list_warnings
 from experimento.comparison.comparability import is_suite_tested
 from experimento.comparison.differences import Difference, list_used_entries
-from experimento.comparison.gains import list_gains
+from experimento.comparison.gains import list_detections, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.opening import build_procedure, label_text, quote
 from experimento.comparison.statements import name_monitor, state_credit, state_figure, state_whole_share
@@ -104,7 +104,7 @@ def shows_commands(tests: Sequence[JudgedSides]) -> bool:
     """Return whether the page quotes a command: the fault's, the monitor's, a service's or one that changed."""
     for test in tests:
         always_shown = ["fault.inject"] if test.fault_name else []
-        always_shown += ["monitor.command"] if any(judged.run.observations for judged in test.runs) else []
+        always_shown += ["monitor.command"] if any(judged.run.detection for judged in test.runs) else []
         keys = {entry["key"] for judged in test.runs for entry in list_used_entries(judged.run)}
         has_services = any(judged.run.plan.get("made_with", {}).get("services") for judged in test.runs)
         if test.differences.has_commands or has_services or not keys.isdisjoint(always_shown):
@@ -231,7 +231,7 @@ def _draw_timelines(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
 
 def _draw_detections(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
     """Draw each repetition's time on one scale, against the limits of either side."""
-    longest = max(judged.summary["detection"]["failures"]["longest"] or 0 for judged in runs)
+    longest = max(detection.failures.longest or 0 for detection in list_detections(runs))
     summaries: list[Summary] = [{**judged.summary, "requirements": [*judged.results.values()]} for judged in runs]
     plots = [build_detection_plot(summary, longest) for summary in summaries]
     titles = _title_charts(test, [name_monitor([judged]) for judged in runs])

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from math import inf
-from statistics import fmean, median_low
+from statistics import fmean
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
@@ -10,13 +10,20 @@ from experimento.comparison.gains import Gain, Obstacle, list_detections, list_o
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
+from experimento.judgement.detection import read_detection
 from experimento.judgement.judging import flag_within_limit
-from experimento.reports.detection import describe_fault_source, describe_source
+from experimento.reports.detection import (
+    describe_detections,
+    describe_logged_fault,
+    describe_source,
+    format_of_total,
+    list_slow_reports,
+)
 from experimento.runs.file_entries import read_entries
 from experimento.runs.models import RunPlan
-from experimento.stats.formatting import format_duration
+from experimento.stats.formatting import format_duration, format_roughly
 from experimento.stats.intervals import Flags
-from experimento.stats.metrics import Benefit, Metric, MetricKind
+from experimento.stats.metrics import Benefit
 from experimento.stats.requirements import Requirement
 
 _OBSTACLES = {
@@ -26,22 +33,6 @@ _OBSTACLES = {
     Obstacle.OTHER_HOLD: N_("el fallo no se mantuvo el mismo tiempo"),
     Obstacle.DOUBTFUL_RUN: N_("alguna ejecución deja dudas"),
 }
-
-
-def spell_requirement(requirement: Requirement) -> str:
-    """Return a requirement in words: `service>=99%` is "At least 99 % of the requests are served"."""
-    if requirement.kind in (MetricKind.SHARE, MetricKind.TIME):
-        values = {"share": percent(requirement.share), "time": format_duration(requirement.value)}
-        return _(requirement.metric.spec.sentence, **values, hop=requirement.subject)
-    counted = _(requirement.metric.spec.sentence)
-    if requirement.kind is MetricKind.RATIO:
-        return _("{counted}: como mucho {limit}", counted=counted, limit=percent(requirement.value))
-    if requirement.kind is MetricKind.RATE:
-        limit = _("{n} por hora", n=wording.format_setting(round(3_600 * requirement.value, 2)))
-        return _("{counted}: como mucho {limit}", counted=counted, limit=limit)
-    limits = {"==": N_("{counted}: {limit}"), "<": N_("{counted}: menos de {limit}")}
-    sentence = limits.get(requirement.operator, N_("{counted}: como mucho {limit}"))
-    return _(sentence, counted=counted, limit=count(int(requirement.value)))
 
 
 def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str) -> list[tuple[str, str]]:
@@ -54,8 +45,8 @@ def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str)
         name = f"«{fault_name}» ({fault_title})" if fault_title else f"«{fault_name}»"
         injections = _describe_sides(sides, _describe_injections)
         rows.append((_("Fallo"), f"{name}; {injections}" if fault_name else injections))
-    elif all("own" in judged.summary.get("detection", ()) for judged in runs):
-        rows.append((_("Fallo"), _describe_sides(sides, _describe_own_faults)))
+    elif all(judged.run.detection and judged.run.detection.log for judged in runs):
+        rows.append((_("Fallo"), _describe_sides(sides, lambda side: describe_logged_fault(list_detections(side)[-1]))))
     if all(map(list_detections, sides)):
         rows.append((_("Monitor"), _describe_sides(sides, name_monitor)))
     return rows
@@ -88,7 +79,7 @@ def _describe_load(side: Side) -> str:
         rate = plan.get("rate") or side[-1].summary["run"]["rate"] or 0
         pace = _("{n} peticiones por segundo", n=wording.format_setting(float(f"{rate:.3g}")))
     seconds = plan.get("duration") or fmean(judged.summary["run"]["seconds"] for judged in side)
-    text = _("{pace} durante {time}", pace=pace, time=_format_roughly(seconds * 1e6))
+    text = _("{pace} durante {time}", pace=pace, time=format_roughly(seconds * 1e6))
     return text if len(side) == 1 else _("{n} ejecuciones de {load}", n=count(len(side)), load=text)
 
 
@@ -98,23 +89,11 @@ def _describe_injections(side: Side) -> str:
     injections = ngettext("se provocó una vez", "se provocó {n} veces", times, n=count(times))
     if not any(holds):  # as a kill, which has no duration of its own
         return injections
-    shortest, longest = map(_format_roughly, (min(holds), max(holds)))
+    shortest, longest = map(format_roughly, (min(holds), max(holds)))
     if shortest == longest:
         return _("{injections} y se mantuvo {time}", injections=injections, time=longest)
     sentence = N_("{injections} y se mantuvo entre {shortest} y {longest}")
     return _(sentence, injections=injections, shortest=shortest, longest=longest)
-
-
-def _describe_own_faults(side: Side) -> str:
-    detection = list_detections(side)[-1]
-    sentence = N_("«{name}», que el propio sistema produce y anota en {source}; observado durante {time}")
-    watched = _format_roughly(detection["own"]["watched"])
-    return _(sentence, name=detection["fault"], source=describe_fault_source(detection["own"]), time=watched)
-
-
-def _format_roughly(microseconds: float) -> str:
-    """Two digits, so that holds of 5.003 and 5.011 s read alike."""
-    return format_duration(float(f"{microseconds:.2g}"))
 
 
 def name_monitor(side: Side) -> str:
@@ -123,7 +102,9 @@ def name_monitor(side: Side) -> str:
     for judged in side:
         entries = read_entries(judged.run.plan)
         commands = [entry.get("used", entry["value"]) for entry in entries if entry["key"] == "monitor.command"]
-        names += commands or map(describe_source, list_detections([judged]))
+        names += commands or [
+            describe_source(detection.source, detection.monitor) for detection in list_detections([judged])
+        ]
     return " | ".join(dict.fromkeys(names))
 
 
@@ -132,7 +113,7 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     if gain.benefit is Benefit.SHARE:
         return state_whole_share(test)
     if gain.benefit is Benefit.DETECTION:
-        before, after = map(_describe_detection, test.sides)
+        before, after = (describe_detections(list_detections(side)) for side in test.sides)
         return _("Antes, el monitor {before}. Después, {after}.", before=before, after=after)
     if gain.benefit is Benefit.RECOVERY:
         before, after = map(_describe_outages, test.sides)
@@ -163,9 +144,9 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
 def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:
     """Return a sentence for each main figure of one run: what its monitor detected, and what its clients got."""
     sentences = []
-    if list_detections([judged]):
-        sentences.append(_("El monitor {what}.", what=_describe_detection([judged])))
-        sentences += _state_late_reports(judged, required)
+    if detection := read_detection(judged.summary):
+        sentences.append(_("El monitor {what}.", what=describe_detections([detection])))
+        sentences += list_slow_reports(detection, required)
     if not judged.is_measured:
         return sentences
     has_answers = bool(judged.summary["reported"])
@@ -180,17 +161,6 @@ def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[st
     outage = judged.summary.get("time_without_service")
     if outage and not outage.get("unmeasured"):
         sentences.append(_("Tiempo sin servicio para los clientes: {time}.", time=_describe_outages([judged])))
-    return sentences
-
-
-def _state_late_reports(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:
-    """Say how many reports missed a required time, since "detected 10 of 10" alone reads as a success."""
-    times = [repetition["detection"] for repetition in judged.summary["detection"]["repetitions"]]
-    sentences = []
-    for limit in sorted({item.value for item in required if item.metric is Metric.DETECTION}):
-        if late := sum(time is not None and time > limit for time in times):
-            values = {"n": count(late), "time": format_duration(limit)}
-            sentences.append(_("Avisos que tardaron más de {time}: {n}.", **values))
     return sentences
 
 
@@ -228,28 +198,6 @@ def _format_exposed_shares(test: JudgedSides, flag_good: Callable[[JudgedRun], F
         yield format_share(sum(int(sample.sum()) for sample in samples), sum(map(len, samples)))
 
 
-def _describe_detection(side: Side) -> str:
-    detections = list_detections(side)
-    repetitions = [repetition for detection in detections for repetition in detection["repetitions"]]
-    times = [repetition["detection"] for repetition in repetitions if repetition["detection"] is not None]
-    seen = sum(repetition["outcome"] == "seen" for repetition in repetitions)
-    text = _("detectó {n} de {total} fallos", n=count(seen), total=count(len(repetitions)))
-    unobserved = sum(detection["failures"]["unobserved"] for detection in detections if "own" in detection)
-    if unobserved:
-        text = _("{what} (sin observar: {n})", what=text, n=count(unobserved))
-    if times:
-        typical, slowest = map(format_duration, (median_low(times), max(times)))
-        text = _(
-            "{what}, normalmente en {typical} y como mucho en {slowest}", what=text, typical=typical, slowest=slowest
-        )
-    if not any(detection["false_alarms"]["healthy"] for detection in detections):
-        return text
-    alarms = sum(detection["false_alarms"]["count"] or 0 for detection in detections)
-    return ngettext(
-        "{what}, con {n} falsa alarma", "{what}, con {n} falsas alarmas", alarms, what=text, n=count(alarms)
-    )
-
-
 def _describe_outages(side: Side) -> str:
     if any("unmeasured" in judged.summary["time_without_service"] for judged in side):
         return _("sin medir")
@@ -269,4 +217,4 @@ def count_requests(side: Side) -> int:
 def format_share(part: int, total: int) -> str:
     if not total:
         return "—"
-    return f"{percent(part / total)} ({_('{n} de {total}', n=count(part), total=count(total))})"
+    return f"{percent(part / total)} ({format_of_total(part, total)})"

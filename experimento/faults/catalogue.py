@@ -52,8 +52,13 @@ class Fault:
 
     @property
     def is_own(self) -> bool:
-        """Whether the system makes it itself, so that it is only read from a log."""
+        """Whether the system makes it itself, so that it is only read from a log or a table."""
         return self.action == "own"
+
+    @property
+    def has_known_end(self) -> bool:
+        """Whether it is undone, so that there is a time during it and a recovery to measure."""
+        return not self.is_own
 
     @property
     def component(self) -> str:
@@ -214,7 +219,7 @@ def make_command_fault(name: str, component: str, lasts: float, recovers: float,
 
 
 def make_own_fault(name: str, component: str, lasts: float) -> Fault:
-    """Return the fault of a `[[fault]]` table with `line`. Lines closer than `lasts` seconds are one fault."""
+    """Return the fault of a `[[fault]]` table without `inject`. Lines closer than `lasts` seconds are one fault."""
     title = _("lo produce el propio sistema, y se lee en su registro")
     return Fault(name, title, "own", {"component": component or name}, lasts)
 

@@ -106,7 +106,7 @@ def measure_result(
     if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure_run(run)
-    has_phases = not (fault.is_own or run.plan.get("no_load"))  # they need requests, and the fault's end
+    has_phases = fault.has_known_end and not run.plan.get("no_load")
     nothing = np.zeros(len(measures.served), bool)
     periods = split_by_fault(run, measures, times) if has_phases else Periods(nothing, nothing, nothing)
     accounting = summary["accounting"]
@@ -146,7 +146,7 @@ def _measure_slowest_recovery(run: Run, measures: Measures, times: FaultTimes, r
     recovered = measure_recovery(_discount_stalls(run, measures), times["injected"], times["undone"], required)
     if recovered is None or times["back"] is None:
         return None
-    spans = list_fault_spans(run) if run.observations is not None else []
+    spans = list_fault_spans(run) if run.detection else []
     earlier = [
         measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
         for (start, end), (following, _end) in pairwise(spans)

@@ -5,8 +5,9 @@ arranges the figures in a document, which `experimento/output/` renders. `outcom
 is "Met", and `verdict_text.py` says why. `report_json.py` writes `faults.json`.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
@@ -20,24 +21,22 @@ from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import Phase
 from experimento.faults.runner import FaultRun
-from experimento.faults.timeline_plot import build_timeline
 from experimento.faults.verdict_text import (
     STATES,
     TONES,
     build_next_step,
     describe_verdict,
-    explain_requirement,
     format_count,
     get_diagnoses,
     has_fault_figures,
     list_checks,
     list_detection_lines,
     list_figure_lines,
-    list_reasons,
     name_verdict,
     pick_worst_exit,
     quote_whole,
 )
+from experimento.judgement.detection import Detection
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import (
@@ -64,10 +63,11 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import render_items
 from experimento.reports import page
-from experimento.reports.detection import format_percentile, list_measured_rows, list_method_rows
+from experimento.reports.detection import build_error_lists, list_detection_cells, list_measured_rows, list_method_rows
 from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import build_edit_section, build_hypothesis, build_tested_blocks
-from experimento.reports.timeline_plot import place_outages
+from experimento.reports.requirements import explain_under_fault
+from experimento.reports.timeline_plot import build_timelines, place_outages
 from experimento.reports.value_counts import build_value_section
 from experimento.runs.edits import list_edits
 from experimento.runs.models import Provenance
@@ -96,8 +96,7 @@ def render_page(
     all_played: Sequence[FaultRun], load: FaultLoad, made: str, experiment: str = "", rerun: str = ""
 ) -> str:
     """Return faults.html. Its links to the run reports hold while it stays beside the folders of the faults."""
-    is_own = bool(all_played) and all(fault_run.fault.is_own for fault_run in all_played)
-    kind = _("Fallos del propio sistema") if is_own else _("Fallos inyectados")
+    kind = _("Fallos inyectados") if _has_injections(all_played) else _("Fallos del propio sistema")
     return page.render_page(build_document(all_played, load, rerun), kind, experiment, footer=made)
 
 
@@ -137,12 +136,11 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
         return _("El sistema cumple con {n} de {total} fallos.", n=count(met), total=count(len(fault_runs)))
     (fault_run,) = fault_runs
     name = fault_run.fault.name
-    detection = fault_run.summary.get("detection")  # only a repeated fault has it
-    times = len(detection["repetitions"]) if detection else 0
-    if detection and "own" in detection:
-        watched = format_duration(detection["own"]["watched"])
+    detection = fault_run.detection
+    times = len(detection.repetitions) if detection else 0
+    if detection and detection.own:
         sentence = N_("Fallos «{name}» que el propio sistema produjo en {time}: {n}.")
-        return _(sentence, name=name, time=watched, n=count(times))
+        return _(sentence, name=name, time=format_duration(detection.own.watched), n=count(times))
     if not times:
         return _("Prueba con el fallo «{name}».", name=name)
     return ngettext(
@@ -156,11 +154,18 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
 
 def _describe_early_undo(fault_runs: Sequence[FaultRun]) -> list[str]:
     """Say that the faults ended at the monitor's report. A system may survive those, and not a longer one."""
-    detections = [fault_run.summary["detection"] for fault_run in fault_runs if "detection" in fault_run.summary]
-    detections = [detection for detection in detections if "own" not in detection and _has_load(fault_runs)]
-    if any(detection["failures"]["seen"] and not detection.get("hold") for detection in detections):
+    undone = [detection for detection in _list_detections(fault_runs) if detection.has_ends]
+    if _has_load(fault_runs) and any(detection.failures.seen and not detection.hold for detection in undone):
         return [_("Cada fallo se deshizo al avisar el monitor: no se probó uno más largo.")]
     return []
+
+
+def _list_detections(fault_runs: Sequence[FaultRun]) -> list[Detection]:
+    return [detection for fault_run in fault_runs if (detection := fault_run.detection)]
+
+
+def _has_injections(fault_runs: Sequence[FaultRun]) -> bool:
+    return not fault_runs or not all(fault_run.fault.is_own for fault_run in fault_runs)
 
 
 def _has_load(fault_runs: Sequence[FaultRun]) -> bool:
@@ -231,8 +236,7 @@ def _build_opening(fault_run: FaultRun) -> Document:
     results = {item["text"]: item for item in summary["requirements"]}
     judged = JudgedRun(run, stored, measure_run(run), summary, results)
     title = find_inject_command(run.plan, name) or fault_run.fault.title
-    reasons = {text: list_reasons(item, summary) for text, item in results.items()}
-    return build_run_opening(judged, name, title, _draw_charts(fault_run)[:1], reasons)
+    return build_run_opening(judged, name, title, _draw_charts(fault_run)[:1])
 
 
 def _draw_charts(fault_run: FaultRun) -> Document:
@@ -244,6 +248,14 @@ def _draw_charts(fault_run: FaultRun) -> Document:
         outages = place_outages(fault_run.summary, timeline)
         charts.append(page.draw("plots.html", "fault_timeline", {**timeline, "outages": outages}))
     return charts
+
+
+def build_timeline(played: FaultRun) -> Mapping[str, Any] | None:
+    """Return the chart of a fault's requests over time; None if the fault could not be run, or had no load."""
+    if played.run is None or played.result is None or not played.run.records:
+        return None
+    (timeline,) = build_timelines([(played.run, (played.result.injected, played.result.undone))])
+    return timeline
 
 
 def _build_fault_section(fault_run: FaultRun, *, is_single: bool) -> Section:
@@ -261,6 +273,7 @@ def _build_fault_section(fault_run: FaultRun, *, is_single: bool) -> Section:
     has_opening = fault_run.was_injected
     blocks += _draw_charts(fault_run)[1 if has_opening else 0 :]
     blocks.append(Facts([(title, quote_whole(text)) for title, text in list_measured_rows(summary)]))
+    blocks += build_error_lists(summary)
     blocks += build_value_section(summary.get("count_by"))
     causes = finding_texts.list_finding_items(get_diagnoses(fault_run))
     blocks.append(Section(_("Causas y remedios"), [Bullets(causes)]))
@@ -320,7 +333,8 @@ def build_row(played: FaultRun, ranks: Sequence[str] = ()) -> list[str]:
         longest_wait = result.outage or None  # a load with `--rate` has no clients to wait
         cells += map(format_duration, (longest_wait, played.recovery))
     if ranks:
-        cells += _format_detection_cells(played, ranks)
+        detection = played.detection
+        cells += list_detection_cells(detection, ranks) if detection else ["—"] * (len(ranks) + 2)
     return [*cells, describe_verdict(played)]
 
 
@@ -339,29 +353,13 @@ def format_phase(part: Phase) -> str:
 
 def _list_detection_ranks(fault_runs: Sequence[FaultRun]) -> list[str]:
     """Return the percentiles of the time to detect that the table shows, such as p50 and p95, in order."""
-    detections = [fault_run.summary["detection"] for fault_run in fault_runs if fault_run.summary.get("detection")]
+    detections = _list_detections(fault_runs)
     if not detections:  # no fault was repeated
         return []
-    ranks = {rank for detection in detections for rank in detection["failures"]["percentiles"]}
+    ranks = {rank for detection in detections for rank in detection.failures.percentiles}
     if not ranks:  # the monitor could never be observed, so this column gets dashes
         return ["p95"]
     return sorted(ranks, key=lambda rank: float(rank.removeprefix("p")))
-
-
-def _format_detection_cells(fault_run: FaultRun, ranks: Sequence[str]) -> list[str]:
-    """Return the time to detect at each percentile, the faults that the monitor missed, and its false alarms."""
-    detection = fault_run.summary.get("detection")
-    if not detection:
-        return ["—" for _column in (*ranks, "misses", "false alarms")]
-    percentiles = detection["failures"]["percentiles"]
-    misses = detection["misses"]
-    alarms = detection["false_alarms"]
-    missed = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-    return [
-        *(format_percentile(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),
-        "—" if misses["ratio"] is None else missed,
-        "—" if alarms["per_hour"] is None else count(alarms["count"]),
-    ]
 
 
 def _explain_columns() -> Paragraph:
@@ -411,8 +409,7 @@ def _build_method(fault_runs: Sequence[FaultRun], load: FaultLoad | None) -> Doc
         "confianza. Un recuento, como misses==0, habla solo de esta ejecución.",
         sure=percent(0.95),
     )
-    has_injections = not all(fault_run.fault.is_own for fault_run in fault_runs)
-    sentences = [_describe_load(load), confidence] if load and has_injections else [confidence]
+    sentences = [_describe_load(load), confidence] if load and _has_injections(fault_runs) else [confidence]
     blocks: list[Block] = [Paragraph(sentences)]
     for fault_run in fault_runs:
         # With several faults, the report's opening gives no reason for a met requirement.
@@ -427,7 +424,7 @@ def _build_method_facts(summary: Summary, *, explains_met: bool) -> Facts:
     for item in summary.get("requirements", ()):
         text = explain_assumption(item)
         if explains_met and item["verdict"] == Verdict.MET:
-            text = f"{format_sentences(explain_requirement(item, summary))} {text}".strip()
+            text = f"{format_sentences(explain_under_fault(item, summary))} {text}".strip()
         if text:
             rows.append((item["text"], text))
     if has_fault_figures(summary):
@@ -453,7 +450,8 @@ def build_progress(fault_run: FaultRun) -> Document:
         *finding_texts.format_findings(get_diagnoses(fault_run)),
     ]
     value_counts = build_value_section(fault_run.summary.get("count_by"))
-    return [Bullets([Item(format_summary_line(fault_run), details)]), *value_counts]
+    progress = Bullets([Item(format_summary_line(fault_run), details)])
+    return [progress, *build_error_lists(fault_run.summary), *value_counts]
 
 
 def format_summary_line(played: FaultRun) -> str:
@@ -462,7 +460,7 @@ def format_summary_line(played: FaultRun) -> str:
     result = played.result
     if result is None or not _has_load([played]):
         return verdict
-    if played.fault.is_own:
+    if not played.fault.has_known_end:
         return _("{verdict} · servicio {service}", verdict=verdict, service=format_phase(result.whole))
     recovery = "—" if played.recovery is None else decimal(played.recovery / 1e6, 1) + THIN + "s"
     figures = {"verdict": verdict, "service": format_phase(result.whole), "recovery": recovery}

@@ -8,7 +8,7 @@ from experimento.faults.catalogue import DEFAULT_DURATION
 from experimento.faults.experiment import FaultLoad, compute_excused_window
 from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.runner import FaultRun
-from experimento.faults.verdict_text import count_deciding_repetitions
+from experimento.faults.verdict_text import count_deciding_repetitions, list_further_faults
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
@@ -53,11 +53,12 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
     ended_early = is_unobserved(fault, result) or _AFTER_INJECTION * load.seconds < hold
     if ended_early and not load.repeat and load.seconds < to_recover:
         yield "--duration", to_recover
+    if (detection := fault_run.detection) and detection.own:
+        done = len(detection.repetitions)
+        for more in list_further_faults(fault_run.summary):
+            yield "--duration", estimate_watch_seconds(done + more, done, detection.own)
     for item in summary.get("requirements", ()):
         if find_metric(item["subject"]).of_monitor:
-            if fault.is_own and item["more"]:
-                done = len(summary["detection"]["repetitions"])
-                yield "--duration", estimate_watch_seconds(done + item["more"], done, summary["detection"]["own"])
             continue
         if item["subject"] == Metric.MASKED:
             shares = summary.get("masked", {}).get("unavailable")

@@ -37,7 +37,7 @@ from experimento.faults.sandbox import KILL, Sandbox, start_program
 from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments
-from experimento.judgement.detection import count_sightings
+from experimento.judgement.detection import Detection, read_detection
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import lacks_work_times
@@ -45,6 +45,7 @@ from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import store_fault_times
 from experimento.runs import detection, records, run_folder, trails
+from experimento.runs.fault_record import build_fault_record
 from experimento.runs.models import FaultDefinition
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
@@ -76,10 +77,15 @@ class FaultRun:
         return cast("Summary", self.result.summary if self.result else {})
 
     @property
+    def detection(self) -> Detection | None:
+        """The figures of its monitor; None unless it was repeated."""
+        return read_detection(self.summary)
+
+    @property
     def was_injected(self) -> bool:
         """False if a repeated fault stopped before its first repetition, as when its monitor cannot be read."""
-        detection = self.summary.get("detection")
-        return detection is None or bool(detection["repetitions"])
+        detection = self.detection
+        return detection is None or bool(detection.repetitions)
 
     @property
     def recovery(self) -> int | None:
@@ -210,10 +216,7 @@ def _show_repetitions(engine: subprocess.Popen[bytes], folder: Path, load: Fault
                     remaining = estimate_end(observations, load) - (
                         now() if console.is_interactive else finished[-1]["ended"]
                     )
-                    text = _(
-                        "detectadas: {n}",
-                        n=count(count_sightings((repetition["failure"] for repetition in finished), "seen")),
-                    )
+                    text = _("detectadas: {n}", n=count(build_fault_record(observations).failures.seen))
                     is_running = observations["stopped"] is None and remaining > 0
                     time_left = _("tiempo restante: {time}", time=spoken(remaining / 1e6))
                     bar.update(len(finished), f"{text} · {time_left}" if is_running else text)
@@ -227,9 +230,9 @@ def _show_own_faults(engine: subprocess.Popen[bytes], folder: Path, load: FaultL
             _wait_briefly(engine)
             with suppress(OSError, SuiteError):  # the run has not started yet
                 observations = detection.read_observations(files.read_path(folder / "folder"))
-                if observations and (own := observations.get("own")):
-                    numbers = {"faults": count(len(observations["repetitions"])), "alarms": count(own["alarms"])}
-                    seconds = min(total, round(own["watched"] / 1e6))
+                if observations and (log := build_fault_record(observations).log):
+                    numbers = {"faults": count(len(observations["repetitions"])), "alarms": count(log.alarms)}
+                    seconds = min(total, round(log.watched / 1e6))
                     bar.update(seconds, _("fallos: {faults} · alarmas: {alarms}", **numbers))
 
 

@@ -17,6 +17,7 @@ from experimento.exits import Exit
 from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.judgement.circumstances import doubt_injection, has_fault_left_no_trace, list_caveats
+from experimento.judgement.detection import Detection
 from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.interventions import list_interventions_of
 from experimento.judgement.models import RequirementResult, Summary
@@ -24,11 +25,6 @@ from experimento.judgement.wording import (
     HEADLINES,
     capitalise_first,
     count_partly_read,
-    describe_served_counts,
-    explain_added_answers,
-    explain_possible_rise,
-    format_sentences,
-    list_quotations,
     qualify_if_partly_read,
 )
 from experimento.output.document import (
@@ -36,15 +32,14 @@ from experimento.output.document import (
     Document,
     Item,
     Paragraph,
-    Text,
     Tone,
     Untrusted,
 )
 from experimento.reports.detection import list_measured_rows, list_outage_rows
-from experimento.reports.run_report import build_requirement_title, get_headline
+from experimento.reports.requirements import build_fault_requirement_item
+from experimento.reports.run_report import get_headline
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric, find_metric
-from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import Verdict
 
 _LONGEST_ERROR = 600  # characters
@@ -95,7 +90,7 @@ def list_checks(fault_run: FaultRun, *, explains_met: bool, has_requirements: bo
         checks += _mark_unsure(summary.get("problems", ()))
     checks += _list_condition_checks(fault_run, result)
     for requirement in summary.get("requirements", []) if has_requirements else ():
-        checks.append(_build_requirement_check(requirement, summary, explains_met=explains_met))
+        checks.append(build_fault_requirement_item(requirement, summary, explains_met=explains_met))
 
     doubts = _mark_unsure(_iter_doubts(fault_run, result))
     doubts_decide = fault_run.exit is Exit.INCONCLUSIVE
@@ -172,77 +167,6 @@ def _list_condition_checks(fault_run: FaultRun, result: FaultResult) -> list[Ite
     return [Item(verdict, tone=tone)]
 
 
-def _build_requirement_check(item: RequirementResult, summary: Summary, *, explains_met: bool) -> Item:
-    """Return a line such as "✓ lost==0: met · observed: 0", with its reason below."""
-    verdict = Verdict(item["verdict"])
-    needs_reason = explains_met or verdict is not Verdict.MET
-    sentences = list_reasons(item, summary) if needs_reason else []
-    return Item(build_requirement_title(item), sentences, Tone(verdict))
-
-
-def list_reasons(item: RequirementResult, summary: Summary) -> list[Text]:
-    """Return why a requirement got its verdict, as whole sentences; nothing if it has no reason."""
-    reason = explain_requirement(item, summary)
-    return [quote_whole(format_sentences(reason, list_quotations(summary)))] if reason else []
-
-
-def explain_requirement(item: RequirementResult, summary: Summary) -> str:
-    """Return why a requirement got its verdict. That is the load's own reason, except for `masked`."""
-    if item["subject"] == Metric.MASKED:
-        is_decided = item["verdict"] != Verdict.INCONCLUSIVE
-        if is_decided and "masked" in summary:
-            return _explain_masking(item, summary)
-        if item["more"]:  # the number of further requests that would decide
-            return f"{item['reason']}; {_advise_more_requests(summary)}"
-    reason = item["reason"]
-    if detection := summary.get("detection"):  # why the repetitions stopped early has a line of its own
-        reason = reason.removesuffix(f"; {detection['stopped']}")
-    if _may_dilute_fault(item, summary):
-        advice = N_("una carga más larga diluye el fallo: para juzgar solo ese periodo, exija «masked»")
-        return f"{reason}; {_(advice)}"
-    return reason
-
-
-def _may_dilute_fault(item: RequirementResult, summary: Summary) -> bool:
-    """Return whether more requests would decide `service` only because the fault would weigh less among them."""
-    is_undecided = item["subject"] == "service" and item["verdict"] == Verdict.INCONCLUSIVE
-    masked = summary.get("masked")
-    if any(other["subject"] == Metric.MASKED for other in summary["requirements"]):
-        return False
-    if masked is None or masked["good"] is None:
-        return False
-    return is_undecided and masked["good"] < item["target"] * masked["total"]
-
-
-def _explain_masking(item: RequirementResult, summary: Summary) -> str:
-    """Explain why `masked` is met, or not met."""
-    masked = summary["masked"]
-    unavailable = masked.get("unavailable")
-    served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
-    if item["verdict"] == Verdict.NOT_MET:
-        facts = [served] if masked["good"] != masked["total"] else []
-        if unavailable and unavailable["has_risen"]:
-            facts.append(explain_added_answers(unavailable))
-        return _("{served}; los clientes notan el fallo", served="; ".join(facts or [served]))
-    if masked.get("doubt"):
-        return f"{served}; {masked['doubt']}"
-    if unavailable:
-        return f"{served}; {explain_possible_rise(unavailable)}"
-    if "experiment" not in summary["run"]["plan"]:  # as when the receptor has outages of its own
-        return _("{served}; sus respuestas no se compararon con las de antes", served=served)
-    share = percent(item["target"])
-    return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", served=served, share=share)
-
-
-def _advise_more_requests(summary: Summary) -> str:
-    """Say how to send more requests during a fault. Only a fault in an experiment file can be made longer."""
-    if "experiment" not in summary["run"]["plan"]:
-        return _("para enviar más durante el fallo, aumente --rate o use --repeat")
-    return _(
-        "para enviar más durante el fallo, aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]"
-    )
-
-
 def _iter_shortfalls(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
     """Yield what went wrong apart from the requirements, such as "takes more than 5 s to recover"."""
     problem = _name_accounting_problem(fault_run)
@@ -278,10 +202,10 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
         # A requirement that is "not met" has then missed too narrowly to fail the whole run.
         for item in summary.get("requirements", ()):
             if item["verdict"] == Verdict.NOT_MET:
-                yield _advise_confirmation(item, summary)
+                yield _advise_confirmation(item, fault_run.detection)
 
     gaps = summary.get("gaps", ())
-    early_end = result.summary.get("detection", {}).get("stopped")  # why the repetitions stopped
+    early_end = fault_run.detection.stopped if fault_run.detection else ""
     reasons = [item["reason"] for item in summary.get("requirements", ())]
     if early_end and early_end not in reasons and not any(early_end in gap for gap in gaps):
         yield early_end
@@ -305,12 +229,12 @@ def _iter_gaps(summary: Summary, result: FaultResult) -> Iterator[str]:
     yield from (warning for warning in summary["run"]["warnings"] if warning not in caveats)
 
 
-def _advise_confirmation(item: RequirementResult, summary: Summary) -> str:
+def _advise_confirmation(item: RequirementResult, detection: Detection | None) -> str:
     """Say how to confirm a requirement that fails by itself, but may be chance among several."""
     advice = _("alargue la ejecución")
-    if item["more"] and parse_requirement(item["text"]).of_monitor:
-        done = len(summary["detection"]["repetitions"])
-        advice = advise_repetitions(done + item["more"], done, summary["detection"].get("own"))
+    if detection and item["more"] and find_metric(item["subject"]).of_monitor:
+        done = len(detection.repetitions)
+        advice = advise_repetitions(done + item["more"], done, detection.own)
     return _(
         "falta confirmar que {requirement} no cumple. {advice}",
         requirement=item["text"],
@@ -347,7 +271,7 @@ def build_next_step(fault_runs: Sequence[FaultRun], path: str, rerun: str) -> Do
         step = _("Siguiente paso: repita la prueba con más peticiones.")
         if count_deciding_repetitions(fault_runs):
             step = _("Siguiente paso: repita el fallo más veces.")
-        elif any(fault_run.fault.is_own for fault_run in fault_runs):
+        elif any(fault_run.detection and fault_run.detection.own for fault_run in fault_runs):
             step = _("Siguiente paso: observe el sistema durante más tiempo.")
         return [Paragraph([*location, step]), Code(rerun)]
     if code is Exit.MET and not path:  # the page need not say "hand in this page"
@@ -362,7 +286,7 @@ def _find_special_step(fault_runs: Sequence[FaultRun], code: Exit) -> str:
     if code is not Exit.NOT_MET:
         return ""
     failed_runs = [fault_run for fault_run in fault_runs if fault_run.exit is Exit.NOT_MET]
-    were_repeated = all("detection" in fault_run.summary for fault_run in failed_runs)
+    were_repeated = all(fault_run.detection for fault_run in failed_runs)
     if were_repeated and all(map(is_unconfirmed, failed_runs)):  # the monitor may have had nothing to detect
         return _("Siguiente paso: compruebe que «inject» rompe el componente, antes de corregir el monitor.")
     if all(map(_fails_only_by_recovery, failed_runs)):
@@ -396,11 +320,15 @@ def count_deciding_repetitions(fault_runs: Sequence[FaultRun]) -> int | None:
     """Return the `--repeat` that would decide every requirement on the monitor, such as 72; None if none needs more."""
     totals = []
     for fault_run in fault_runs:
-        for item in fault_run.summary.get("requirements", ()):
-            if find_metric(item["subject"]).of_monitor and item["more"] and not fault_run.fault.is_own:
-                done = len(fault_run.summary["detection"]["repetitions"])
-                totals.append(done + item["more"])
+        if (detection := fault_run.detection) and not detection.own:
+            totals += [len(detection.repetitions) + more for more in list_further_faults(fault_run.summary)]
     return max(totals, default=None)
+
+
+def list_further_faults(summary: Summary) -> list[int]:
+    """Return how many more faults would decide each requirement on the monitor that lacks some."""
+    results = summary["requirements"]
+    return [item["more"] for item in results if item["more"] and find_metric(item["subject"]).of_monitor]
 
 
 def list_detection_lines(played: FaultRun) -> list[str]:

@@ -12,6 +12,7 @@ import numpy as np
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
+from experimento.judgement.detection import read_detection
 from experimento.judgement.downtime import Outages, list_outages
 from experimento.judgement.interventions import list_interventions
 from experimento.judgement.measures import (
@@ -237,8 +238,8 @@ def has_fault_left_no_trace(summary: Summary) -> bool:
     is_untimed = outage is not None and "unmeasured" in outage and lacks_work_times(summary)  # no client saw an outage
     if was_noticed and not is_untimed:
         return False
-    detection = summary.get("detection")
-    if detection and (detection["failures"]["seen"] or detection.get("late")):
+    detection = read_detection(summary)
+    if detection and (detection.failures.seen or detection.late):
         return False
     return not has_new_main_value(summary.get("count_by"))
 

@@ -1,30 +1,30 @@
 """Summarise the repetitions of a fault: times to detect, misses and false alarms, with confidence intervals."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from math import inf
+from typing import Any
 
 import numpy as np
 
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.stats.intervals import exact
+from comun.stats.intervals import Interval, exact
 from comun.text import clean
+from experimento.judgement.close_lines import advise_lasts, join_close_lines
 from experimento.judgement.downtime import bound_poisson_mean
-from experimento.judgement.models import Detection, FalseAlarms, MissShare, Percentile, RepetitionEntry, ReportTimes
-from experimento.judgement.unmeasured import mark_unmeasured
-from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
+from experimento.judgement.models import Summary
+from experimento.runs.detection import Observations, Obstacle, ObstacleCode
+from experimento.runs.fault_record import FaultLog, FaultRecord, ObservedFault, ReportOutcome, Transitions
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
+from experimento.runs.validation import make_adapter
 from experimento.stats import intervals
-from experimento.stats.intervals import Floats
-from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.metrics import MetricKind
 from experimento.stats.requirements import Requirement
 
 HOUR = 3_600e6  # microseconds
 _SHARES = (0.5, 0.95)  # percentiles that are reported without a requirement
-BUFFERED = N_(
-    "las líneas llegan en bloques: vacíe el búfer tras cada una (en Python, PYTHONUNBUFFERED=1 o flush) o, si un "
-    "fallo escribe varias, fije «lasts»"
-)
+BUFFERED = N_("las líneas llegan en bloques: vacíe el búfer tras cada una (en Python, PYTHONUNBUFFERED=1 o flush)")
 _OBSTACLES: Mapping[ObstacleCode, str] = {
     "unreadable": N_("no se pudo leer el monitor: {detail}"),
     "gap": N_("pudieron perderse líneas: {detail}"),
@@ -53,6 +53,107 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
 }
 
 
+@dataclass(frozen=True, slots=True)
+class Percentile:
+    """A percentile of a time with its confidence interval. None stands for infinity."""
+
+    value: int | None
+    low: int | None
+    high: int | None
+
+
+@dataclass(frozen=True, slots=True)
+class ReportTimes:
+    """The times that the monitor took to report the failures, or the recoveries."""
+
+    seen: int
+    missed: int
+    unobserved: int
+    percentiles: dict[str, Percentile]  # by rank, such as "p95"; empty if no time is known
+    shortest: int | None  # of those that were seen
+    longest: int | None
+    reading: int | None  # the observer's resolution: the longest gap between readings that a report fell into
+    action: int | None  # the longest duration of the injection or undo, which is included in the times
+
+
+@dataclass(frozen=True, slots=True)
+class MissShare:
+    """The share of faults that the monitor missed, with its confidence interval; None if none was observed."""
+
+    count: int | None
+    ratio: float | None
+    low: float | None
+    high: float | None
+    unmeasured: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FalseAlarms:
+    """The false alarms, and their hourly rate with its confidence interval; None without any healthy time."""
+
+    count: int | None
+    healthy: int
+    blind: int
+    per_hour: float | None
+    low: float | None
+    high: float | None
+    at: list[int]
+    ids: tuple[str, ...] = ()  # in the order of `at`, if they were stored
+    unmeasured: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RepetitionEntry:
+    """One occurrence of the fault."""
+
+    wait: int
+    injected: int
+    undone: int  # `injected` again if its end is unknown
+    outcome: ReportOutcome
+    detection: int | None  # time to detect
+    recovery_detection: int | None
+    cause: str  # why it was not observed
+    id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Detection:
+    """The figures of a `FaultRecord`, which every report shows. `summary.json` omits a field that has its default."""
+
+    fault: str
+    source: str
+    monitor: str
+    seed: int
+    spread: int
+    period: int | None
+    timeout: int
+    hold: int
+    poll: int
+    planned: int
+    stopped: str  # why there are fewer repetitions than planned
+    causes: list[str]  # why failures or recoveries were not observed
+    failures: ReportTimes
+    recoveries: ReportTimes
+    misses: MissShare
+    false_alarms: FalseAlarms
+    repetitions: list[RepetitionEntry]
+    late: int = 0  # misses whose alarm came afterwards
+    own: FaultLog | None = None
+    has_ends: bool = True
+    is_timed: bool = True
+    close_lines: str = ""  # the `lasts` to write, if each fault seems to log several lines
+
+    @property
+    def times(self) -> list[int]:
+        """The known times to detect."""
+        return [entry.detection for entry in self.repetitions if entry.detection is not None]
+
+
+def read_detection(summary: Summary) -> Detection | None:
+    """Return the figures of a run's repeated fault; None if it had none."""
+    return make_adapter(Detection).validate_python(summary["detection"]) if "detection" in summary else None
+
+
 def describe_obstacle(obstacle: Obstacle | None) -> str:
     """Return an obstacle as a phrase; "" for None."""
     if obstacle is None:
@@ -66,192 +167,136 @@ def describe_obstacle(obstacle: Obstacle | None) -> str:
     return text
 
 
-def select_sightings(observations: Observations, subject: str) -> list[Sighting]:
-    """Return the sightings of the failures or, for `recovery_detection`, those of the recoveries.
-
-    A failure that was not reported has no recovery to report, so it counts only among the failures.
-    """
-    if subject != Metric.RECOVERY_DETECTION:
-        return [repetition["failure"] for repetition in observations["repetitions"]]
-    if "own" in observations:  # their end is unknown
-        return []
-    return [
-        repetition["recovery"]
-        for repetition in observations["repetitions"]
-        if repetition["failure"]["outcome"] == "seen"
-    ]
-
-
-def get_report_time(sighting: Sighting) -> int | None:
-    """Return the time from the start of the action until its report was read; None if it was not."""
-    return None if sighting["at"] is None else max(0, sighting["at"] - sighting["start"])
-
-
-def bound_report_times(sightings: Sequence[Sighting]) -> tuple[Floats, Floats]:
-    """Return the shortest and the longest time that each report may have taken. The longest is the reported time."""
-    lows = [max(0, sighting["after"] - sighting["end"]) for sighting in sightings]
-    highs = [inf if (time := get_report_time(sighting)) is None else time for sighting in sightings]
-    return np.array(lows, float), np.array(highs, float)
-
-
-def list_obstacles(sightings: Iterable[Sighting]) -> list[str]:
+def list_obstacles(side: Transitions) -> list[str]:
     """Return the last cause of each kind for which reports were not observed."""
-    latest = {sighting["obstacle"]["code"]: sighting["obstacle"] for sighting in sightings if sighting["obstacle"]}
+    latest = {member.obstacle["code"]: member.obstacle for member in side.members if member.obstacle}
     return [describe_obstacle(obstacle) for obstacle in latest.values()]
 
 
-def explain_early_end(observations: Observations) -> str:
+def explain_early_end(record: FaultRecord) -> str:
     """Explain why the experiment ended before its plan; "" if it did not."""
-    if "own" in observations:  # no number of them was planned
-        return describe_obstacle(observations["stopped"])
-    done = len(observations["repetitions"])
-    planned = observations["planned"]
-    if done >= planned and observations["stopped"] is None:
-        return ""
-    why = describe_obstacle(observations["stopped"]) or _("el experimento se interrumpió")
-    return _("se hicieron {done} de {planned} repeticiones: {why}", done=count(done), planned=count(planned), why=why)
+    why = describe_obstacle(record.stopped)
+    if record.planned is None or (len(record.faults) >= record.planned and not why):
+        return why
+    return _(
+        "se hicieron {done} de {planned} repeticiones: {why}",
+        done=count(len(record.faults)),
+        planned=count(record.planned),
+        why=why or _("el experimento se interrumpió"),
+    )
 
 
-def count_sightings(sightings: Iterable[Sighting], outcome: str) -> int:
-    """Count the sightings with this outcome."""
-    return sum(sighting["outcome"] == outcome for sighting in sightings)
-
-
-def describe_detection(observations: Observations, requirements: Sequence[Requirement]) -> Detection:
-    """Return the figures of a repeated fault, including each percentile that a requirement names."""
-    failures = select_sightings(observations, Metric.DETECTION)
-    recoveries = select_sightings(observations, Metric.RECOVERY_DETECTION)
-    required = [item.share for item in requirements if item.of_monitor and item.kind is MetricKind.TIME]
-    shares = sorted({*_SHARES, *required})
-    detection: Detection = {
-        "fault": clean(observations["fault"]),
-        "source": clean(observations["source"]),
-        "monitor": clean(observations["monitor"]),
-        "seed": observations["seed"],
-        "spread": observations["spread"],
-        "period": observations["period"],
-        "timeout": observations["timeout"],
-        "hold": observations.get("hold", 0),
-        "poll": observations["poll"],
-        "planned": observations["planned"],
-        "stopped": explain_early_end(observations),
-        "causes": list(dict.fromkeys([*list_obstacles(failures), *list_obstacles(recoveries)])),
-        "failures": _summarize_times(failures, shares),
-        "recoveries": _summarize_times(recoveries, shares),
-        "misses": estimate_miss_share(failures),
-        "false_alarms": summarize_false_alarms(observations),
-        "repetitions": [_summarize_repetition(item) for item in observations["repetitions"]],
-    }
-    if late := count_late_alarms(failures):
-        detection["late"] = late
-    if own := observations.get("own"):
-        detection["own"] = {**own, "source": clean(own["source"]), "name": clean(own["name"])}
-        detection["failures"]["action"] = None
-    if is_untimed(observations):
-        detection["failures"] |= {"percentiles": {}, "shortest": None, "longest": None, "reading": None}
-        for repetition in detection["repetitions"]:
-            repetition["detection"] = None
-    return detection
-
-
-def is_untimed(observed: Observations | Detection) -> bool:
-    """Return whether the times from a system's own faults to their alarms mean nothing.
-
-    A buffer shortens them if its log has the faults, and else lengthens them. A pair that chance could explain may
-    have another fault's alarm.
-    """
-    if not (own := observed.get("own")):
-        return False
-    return own["is_buffered"] or (own["chance"] >= 1 and not own["is_by_id"])
-
-
-def count_late_alarms(failures: Iterable[Sighting]) -> int:
-    return sum("late" in failure for failure in failures)
-
-
-def estimate_percentile(sightings: Sequence[Sighting], share: float) -> Percentile | None:
+def estimate_percentile(side: Transitions, share: float) -> Percentile | None:
     """Return a percentile of the report times; None if no repetition was observed. A miss counts as infinite.
 
     The value leaves out the unobserved repetitions, and the interval allows for any time that they may have taken.
     Both are about the times as measured, which include the injection. Only a verdict discounts it.
     """
-    _lows, highs = bound_report_times(sightings)
-    outcomes = np.array([sighting["outcome"] for sighting in sightings], str)
-    if not (observed := outcomes != "unobserved").any():
+    if side.unobserved == len(side):
         return None
-    low, high = intervals.percentile_interval(np.where(observed, highs, 0.0), highs, share)
-    return {
-        "value": _round_finite(intervals.pick_nearest_rank(highs[observed], share)),
-        "low": _round_finite(low),
-        "high": _round_finite(high),
-    }
+    times = np.array([inf if member.delay is None else member.delay for member in side.members], float)
+    observed = np.array([member.outcome is not ReportOutcome.UNOBSERVED for member in side.members])
+    value = intervals.pick_nearest_rank(times[observed], share)
+    low, high = intervals.percentile_interval(np.where(observed, times, 0.0), times, share)
+    return Percentile(*(None if time == inf else round(time) for time in (value, low, high)))
 
 
-def estimate_miss_share(failures: Sequence[Sighting]) -> MissShare:
+def estimate_miss_share(failures: Transitions) -> MissShare:
     """Return the share of misses. Its upper bound counts the unobserved repetitions as misses."""
-    missed = count_sightings(failures, "missed")
-    unobserved = count_sightings(failures, "unobserved")
     total = len(failures)
-    share: MissShare = {
-        "count": missed,
-        "ratio": missed / (total - unobserved) if total > unobserved else None,
-        "low": exact(missed, total).low,
-        "high": exact(missed + unobserved, total).high,
-    }
-    if share["ratio"] is None:
-        mark_unmeasured(share, "count", "low", "high")
-    return share
+    if failures.unobserved == total:
+        return MissShare(None, None, None, None, unmeasured=("count", "low", "high"))
+    ratio = failures.missed / (total - failures.unobserved)
+    return MissShare(
+        failures.missed, ratio, exact(failures.missed, total).low, exact(total - failures.seen, total).high
+    )
 
 
-def summarize_false_alarms(observations: Observations) -> FalseAlarms:
-    """Return the false alarms, with exact Poisson bounds for their rate while the component was healthy."""
-    number = len(observations["false_alarms"])
-    hours = observations["healthy"] / HOUR
-    low_count, high_count = bound_poisson_mean(number)
-    alarms: FalseAlarms = {
-        "count": number,
-        "healthy": observations["healthy"],
-        "blind": observations["blind"],
-        "per_hour": number / hours if hours > 0 else None,
-        "low": low_count / hours if hours > 0 else None,
-        "high": high_count / hours if hours > 0 else None,
-        "at": [alarm["at"] for alarm in observations["false_alarms"]],
-    }
-    if not (hours or number):
-        mark_unmeasured(alarms, "count")
-    return alarms
+def bound_false_alarm_rate(record: FaultRecord) -> Interval | None:
+    """Return exact Poisson bounds for the false alarms per hour; None if there was no time to see one."""
+    if record.healthy <= 0:
+        return None
+    hours = record.healthy / HOUR
+    low, high = bound_poisson_mean(len(record.false_alarms))
+    return Interval(low / hours, high / hours)
 
 
-def _summarize_times(sightings: Sequence[Sighting], shares: Iterable[float]) -> ReportTimes:
-    times = [time for sighting in sightings if (time := get_report_time(sighting)) is not None]
-    percentiles = {f"p{share * 100:.9g}": estimate_percentile(sightings, share) for share in shares}
-    return {
-        "seen": len(times),
-        "missed": count_sightings(sightings, "missed"),
-        "unobserved": count_sightings(sightings, "unobserved"),
-        "percentiles": {rank: figures for rank, figures in percentiles.items() if figures is not None},
-        "shortest": min(times, default=None),
-        "longest": max(times, default=None),
-        "reading": max(
-            (sighting["at"] - sighting["after"] for sighting in sightings if sighting["at"] is not None), default=None
-        ),
-        "action": max((sighting["end"] - sighting["start"] for sighting in sightings), default=None),
-    }
+def summarize_detection(
+    record: FaultRecord, stored: Observations, requirements: Sequence[Requirement]
+) -> dict[str, Any]:
+    """Return the `Detection` of a repeated fault as JSON values, with each percentile that a requirement names."""
+    required = [item.share for item in requirements if item.of_monitor and item.kind is MetricKind.TIME]
+    shares = sorted({*_SHARES, *required})
+    joined = join_close_lines(record)
+    detection = Detection(
+        fault=record.name,
+        source=clean(stored["source"]),
+        monitor=clean(stored["monitor"]),
+        seed=stored["seed"],
+        spread=stored["spread"],
+        period=record.period,
+        timeout=record.timeout,
+        hold=record.hold,
+        poll=record.poll,
+        planned=stored["planned"],
+        stopped=explain_early_end(record),
+        causes=list(dict.fromkeys([*list_obstacles(record.failures), *list_obstacles(record.recoveries)])),
+        failures=_summarize_times(record, record.failures, shares),
+        recoveries=_summarize_times(record, record.recoveries, shares),
+        misses=estimate_miss_share(record.failures),
+        false_alarms=_summarize_false_alarms(record),
+        repetitions=[_summarize_fault(fault, is_timed=record.is_timed) for fault in record.faults],
+        late=record.failures.late,
+        own=record.log,
+        has_ends=record.has_ends,
+        is_timed=record.is_timed,
+        close_lines=advise_lasts(joined) if joined else "",
+    )
+    return dict(make_adapter(Detection).dump_python(detection, mode="json", exclude_defaults=True))
 
 
-def _summarize_repetition(repetition: Repetition) -> RepetitionEntry:
-    failure = repetition["failure"]
-    recovery = repetition["recovery"]
-    return {
-        "wait": repetition["wait"],
-        "injected": failure["start"],
-        "undone": recovery["start"],
-        "outcome": failure["outcome"],
-        "detection": get_report_time(failure),
-        "recovery_detection": get_report_time(recovery),
-        "cause": describe_obstacle(failure["obstacle"]),
-    }
+def _summarize_times(record: FaultRecord, side: Transitions, shares: Sequence[float]) -> ReportTimes:
+    if not record.is_timed:
+        return ReportTimes(side.seen, side.missed, side.unobserved, {}, None, None, None, None)
+    percentiles = {f"p{share * 100:.9g}": estimate_percentile(side, share) for share in shares}
+    return ReportTimes(
+        seen=side.seen,
+        missed=side.missed,
+        unobserved=side.unobserved,
+        percentiles={rank: percentile for rank, percentile in percentiles.items() if percentile},
+        shortest=min(side.delays, default=None),
+        longest=max(side.delays, default=None),
+        reading=side.resolution,
+        action=None if record.log else side.uncertainty,
+    )
 
 
-def _round_finite(time: float) -> int | None:
-    return None if time == inf else round(time)
+def _summarize_false_alarms(record: FaultRecord) -> FalseAlarms:
+    number = len(record.false_alarms)
+    bounds = bound_false_alarm_rate(record)
+    ids = tuple(clean(alarm.id) for alarm in record.false_alarms)
+    is_measured = bool(bounds or number)
+    return FalseAlarms(
+        count=number if is_measured else None,
+        healthy=record.healthy,
+        blind=record.blind,
+        per_hour=number / (record.healthy / HOUR) if bounds else None,
+        low=bounds.low if bounds else None,
+        high=bounds.high if bounds else None,
+        at=[alarm.at for alarm in record.false_alarms],
+        ids=ids if any(ids) else (),
+        unmeasured=() if is_measured else ("count",),
+    )
+
+
+def _summarize_fault(fault: ObservedFault, *, is_timed: bool) -> RepetitionEntry:
+    return RepetitionEntry(
+        wait=fault.wait,
+        injected=fault.start.earliest,
+        undone=(fault.end or fault.start).earliest,
+        outcome=fault.start.outcome,
+        detection=fault.start.delay if is_timed else None,
+        recovery_detection=fault.end.delay if fault.end else None,
+        cause=describe_obstacle(fault.start.obstacle),
+        id=clean(fault.id),
+    )

@@ -15,7 +15,8 @@ from comun.messages import Status
 from comun.text import clean
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import IncidentEntry, Incidents, Reliability
-from experimento.runs.detection import MonitorIncident, Observations
+from experimento.runs.detection import MonitorIncident
+from experimento.runs.fault_record import FaultRecord, ReportOutcome
 from experimento.runs.latency import END_TO_END
 from experimento.runs.run_folder import Run
 from observatorio.watch.incidents import Incident, compute_reliability
@@ -36,8 +37,8 @@ def find_incidents(run: Run, measures: Measures) -> Incidents | None:
         for streak in _find_failure_streaks(run, measures)
         if not any(_are_overlapping(streak, recorded) for recorded in call_center_entries)
     ]
-    if run.observations is not None and not entries:
-        entries += _iter_injected_incidents(run.observations)
+    if run.detection and not entries:
+        entries += _iter_injected_incidents(run.detection)
     if not entries:
         return None
     entries.sort(key=lambda entry: entry["first_failure"])
@@ -46,7 +47,7 @@ def find_incidents(run: Run, measures: Measures) -> Incidents | None:
     for group in targets.values():
         _fill_uptimes(group)
     return {
-        "monitored": run.incidents is not None or run.observations is not None,
+        "monitored": run.incidents is not None or run.detection is not None,
         "reliability": [_compute_reliability(target, group) for target, group in targets.items()],
         "list": entries,
     }
@@ -101,24 +102,20 @@ def _find_failure_streaks(run: Run, measures: Measures) -> Iterator[IncidentEntr
             }
 
 
-def _iter_injected_incidents(observations: Observations) -> Iterator[IncidentEntry]:
-    if "own" in observations:  # an incident needs an end
-        return
+def _iter_injected_incidents(record: FaultRecord) -> Iterator[IncidentEntry]:
     previous = None  # the last recovery, also from a repetition that is not listed
-    for repetition in observations["repetitions"]:
-        failure = repetition["failure"]
-        recovery = repetition["recovery"]
-        recovered = None if recovery["outcome"] == "missed" else recovery["at"] or recovery["end"]
-        if failure["outcome"] != "unobserved":
+    for start, end in record.list_periods():
+        recovered = None if end.outcome is ReportOutcome.MISSED else end.reported_at or end.latest
+        if start.outcome is not ReportOutcome.UNOBSERVED:
             yield {
-                "target": clean(observations["fault"]),
+                "target": record.name,
                 "cause": _("fallo inyectado"),
-                "first_failure": failure["start"],
-                "detected": failure["at"],
+                "first_failure": start.earliest,
+                "detected": start.reported_at,
                 "recovered": recovered,
                 "source": "fault",
                 "unobserved": 0,
-                "uptime_before": previous and failure["start"] - previous,
+                "uptime_before": previous and start.earliest - previous,
             }
         previous = recovered
 

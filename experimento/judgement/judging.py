@@ -163,7 +163,7 @@ def _judge_requirement(evidence: RunEvidence, requirement: Requirement) -> Item:
         case Metric.TIME_WITHOUT_SERVICE:
             return judge_time_without_service(requirement, evidence.run, evidence.measures)
         case Metric.DETECTION | Metric.RECOVERY_DETECTION | Metric.MISSES | Metric.FALSE_ALARMS:
-            return judge_detection(requirement, evidence.run.observations, evidence.tested)
+            return judge_detection(requirement, evidence.run.detection, evidence.tested)
         case _:
             assert_never(metric)
 

@@ -52,11 +52,11 @@ class Masking(NamedTuple):
 
 def list_active_faults(run: Run) -> list[ActiveFault]:
     """Return the run's injections in time order."""
-    if run.observations is not None:
-        if "own" in run.observations:  # nothing was injected, and no fault's end is known
-            return []
-        pairs = ((repetition["failure"], repetition["recovery"]) for repetition in run.observations["repetitions"])
-        return [ActiveFault(down["start"], down["end"], up["start"], up["end"], up["at"] or 0) for down, up in pairs]
+    if run.detection:
+        return [
+            ActiveFault(start.earliest, start.latest, end.earliest, end.latest, end.reported_at or 0)
+            for start, end in run.detection.list_periods()
+        ]
     last = max((record.intended + 1 for record in run.records), default=0)
     faults = []
     for index, event in enumerate(run.events):
@@ -125,9 +125,9 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
     """Return why the run cannot prove masking, however many requests were served; "" if it can."""
     if not (faults := list_active_faults(run)):
         return ""
-    if run.observations is not None:
+    if run.detection:
         shortest_hold = min(fault.undoing - fault.injected for fault in faults)
-        if shortest_hold >= (run.observations.get("hold") or DEFAULT_HOLD):
+        if shortest_hold >= (run.detection.hold or DEFAULT_HOLD):
             return ""
         return _(
             "algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo",
@@ -145,10 +145,8 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
 
 def explain_unseen_fault(run: Run, measures: Measures) -> str:
     """Return a doubt if a user's command may have broken nothing: neither the monitor nor a request noticed it."""
-    observations = run.observations
-    if not observations or not observations.get("unchecked") or not measures.served.all():
-        return ""
-    if any(repetition["failure"]["outcome"] == "seen" for repetition in observations["repetitions"]):
+    record = run.detection
+    if not record or not record.is_unchecked or record.failures.seen or not measures.served.all():
         return ""
     return _("nada confirma que «inject» rompiera algo")
 

@@ -7,7 +7,6 @@ from typing import Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from experimento.runs.detection import OwnFaults
 from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict
 
@@ -301,86 +300,6 @@ class TrailSample(TypedDict):
     trail: list[int | None]
 
 
-class Percentile(TypedDict):
-    """A percentile of a time with its confidence interval. None stands for infinity."""
-
-    value: int | None
-    low: int | None
-    high: int | None
-
-
-class ReportTimes(TypedDict):
-    """The times that the monitor took to report the failures, or the recoveries."""
-
-    seen: int
-    missed: int
-    unobserved: int
-    percentiles: dict[str, Percentile]  # by rank, such as "p95"; empty if no repetition was observed
-    shortest: int | None  # of those that were seen
-    longest: int | None
-    reading: int | None  # the observer's resolution: the longest gap between readings that a report fell into
-    action: int | None  # the longest duration of the injection or undo, which is included in the times
-
-
-class MissShare(TypedDict):
-    """The share of repetitions that the monitor missed, with its confidence interval."""
-
-    count: int | None
-    ratio: float | None
-    low: float | None
-    high: float | None
-    unmeasured: NotRequired[Unmeasured]
-
-
-class FalseAlarms(TypedDict):
-    """The false alarms, and their hourly rate with its confidence interval; None without any healthy time."""
-
-    count: int | None
-    healthy: int
-    blind: int
-    per_hour: float | None
-    low: float | None
-    high: float | None
-    at: list[int]
-    unmeasured: NotRequired[Unmeasured]
-
-
-class RepetitionEntry(TypedDict):
-    """One repetition of the fault."""
-
-    wait: int
-    injected: int
-    undone: int
-    outcome: str  # a `SightingOutcome`
-    detection: int | None  # time to detect
-    recovery_detection: int | None
-    cause: str  # why it was not observed
-
-
-class Detection(TypedDict):
-    """The monitor's detection of a repeated fault. `detection.Observations` describes the settings."""
-
-    fault: str
-    source: str
-    monitor: str
-    seed: int
-    spread: int
-    period: int | None
-    timeout: int
-    hold: NotRequired[int]
-    poll: int
-    planned: int
-    stopped: str  # why there are fewer repetitions than planned
-    causes: list[str]  # why failures or recoveries were not observed
-    failures: ReportTimes
-    recoveries: ReportTimes
-    misses: MissShare
-    false_alarms: FalseAlarms
-    repetitions: list[RepetitionEntry]
-    late: NotRequired[int]  # misses whose alarm came afterwards
-    own: NotRequired[OwnFaults]  # the system made the faults itself
-
-
 class IncidentEntry(TypedDict):
     """A failure of a monitored component."""
 
@@ -466,6 +385,6 @@ class Summary(TypedDict):
     problems: NotRequired[list[str]]  # parts of the suite that were not running, each with its cure
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     time_without_service: NotRequired[TimeWithoutService]  # absent unless a request followed an injection
-    detection: NotRequired[Detection]  # absent unless a fault was repeated
+    detection: NotRequired[dict[str, Any]]  # a `detection.Detection`; absent unless a fault was repeated
     incidents: NotRequired[Incidents]  # absent if there were none
     count_by: NotRequired[ValueCounts]  # absent unless the experiment file has that key

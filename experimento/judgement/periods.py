@@ -27,7 +27,7 @@ def split_by_fault(run: Run, measures: Measures, times: FaultTimes) -> Periods:
 
     A single fault's "during" lasts until its undo, for DEFAULT_HOLD or until its process is back, whichever is longest.
     """
-    if run.observations is not None:
+    if run.detection:
         return _split_by_repetitions(run, measures)
     during_end = max(times["undone"], times["injected"] + DEFAULT_HOLD, times["back"] or 0)
     after = measures.intended >= during_end
@@ -37,12 +37,12 @@ def split_by_fault(run: Run, measures: Measures, times: FaultTimes) -> Periods:
 
 def find_periods(run: Run, measures: Measures) -> Periods | None:
     """Return the periods from what the run itself has stored; None if it had no fault with a known end."""
-    if run.observations is not None and "own" in run.observations:
+    if run.detection and not run.detection.has_ends:
         return None
     if run.fault_times is not None:
         return split_by_fault(run, measures, run.fault_times)
     injections = [event for event in run.events if event.kind is EventKind.INJECTED]
-    if run.observations is not None or len(injections) > 1:
+    if run.detection or len(injections) > 1:
         return _split_by_repetitions(run, measures)
     if not injections:
         return None

@@ -29,7 +29,7 @@ from experimento.judgement.accounting import (
 )
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.circumstances import describe_events, describe_run
-from experimento.judgement.detection import describe_detection, explain_early_end
+from experimento.judgement.detection import explain_early_end, summarize_detection
 from experimento.judgement.downtime import Outages, find_outages, judge_time
 from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
@@ -186,12 +186,11 @@ def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]
 
 def _find_early_end(facts: _Facts) -> list[str]:
     """Return a gap if a repeated fault stopped early, as after 5 of its 20 repetitions."""
-    repetitions = facts.run.observations
-    if repetitions is None:
+    if facts.run.detection is None:
         return []
     if any(requirement.of_monitor for requirement in facts.requirements):
         return []  # the result of `misses==0`, for example, already says so
-    why = explain_early_end(repetitions)
+    why = explain_early_end(facts.run.detection)
     return [why] if why else []
 
 
@@ -357,8 +356,8 @@ def _add_fault_figures(summary: Summary, facts: _Facts) -> None:
         summary["masked"] = masked
     if time_without_service := summarize_time_without_service(facts.run, facts.measures):
         summary["time_without_service"] = time_without_service
-    if facts.run.observations is not None:  # the fault was repeated
-        summary["detection"] = describe_detection(facts.run.observations, facts.requirements)
+    if facts.run.detection and facts.run.observations:  # the fault was repeated
+        summary["detection"] = summarize_detection(facts.run.detection, facts.run.observations, facts.requirements)
     if value_counts := count_values(facts.run):
         summary["count_by"] = value_counts
 
@@ -386,7 +385,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
             masked["unavailable"] = answers.shares
         elif not masked["doubt"]:
             masked["doubt"] = answers.doubt
-    if run.observations is not None:
+    if run.detection:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked
 

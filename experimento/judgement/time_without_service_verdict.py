@@ -101,9 +101,9 @@ def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:
 
 def _explain_held_process(run: Run) -> str:
     """Return a doubt if the experiment kept the suite's supervisor from ending the outage; otherwise ""."""
-    if run.observations is None or "experiment" in run.plan:
+    if run.detection is None or "experiment" in run.plan:
         return ""
-    fault = run.observations["fault"]
+    fault = run.detection.name
     if not fault.endswith(_ENDING_FAULTS) or fault.rpartition("-")[0] == Role.API.id:
         return ""
     return _("al repetir el fallo, el experimento impide que el supervisor reinicie el proceso; inyéctelo una sola vez")
@@ -150,13 +150,11 @@ def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence
 
 def _list_undo_times(run: Run, outages: Sequence[Outage]) -> list[float]:
     """Return when the experiment began to repair each fault; infinity if it had nothing to repair."""
-    if run.observations is not None:
+    if run.detection:
         # A fault that ended by itself has that moment in place of its undo, which waited for the hold and the alarm.
-        hold = run.observations.get("hold", 0)
-        alarms = (repetition["failure"]["at"] or 0 for repetition in run.observations["repetitions"])
         return [
-            max(outage.fault.undoing, outage.fault.injected + hold, alarm)
-            for outage, alarm in zip(outages, alarms, strict=True)
+            max(outage.fault.undoing, outage.fault.injected + run.detection.hold, start.reported_at or 0)
+            for outage, start in zip(outages, run.detection.failures.members, strict=True)
         ]
     return [_find_single_undo(run, outage) for outage in outages]
 

@@ -536,12 +536,6 @@ def format_inline_reason(reason: str) -> str:
     return reason[0] + sentences[1:].removesuffix(".")
 
 
-def list_quotations(summary: Summary) -> list[str]:
-    """Return the phrases of a run's reasons that may quote the output of a monitor."""
-    detection = summary.get("detection")
-    return [detection["stopped"], *detection["causes"]] if detection else []
-
-
 def format_setting(value: float) -> str:
     """Format a load setting with up to six decimals and no trailing zeros."""
     return decimal(value, len(f"{value:.6f}".rstrip("0").partition(".")[2]))

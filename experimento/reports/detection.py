@@ -1,22 +1,20 @@
 """Describe a repeated fault, masking and incidents in the words that every report format uses."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import UTC, datetime
+from itertools import zip_longest
+from statistics import median_low
 from typing import Any
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.added_answers import discount_added_answers
-from experimento.judgement.detection import BUFFERED, is_untimed
+from experimento.judgement.detection import BUFFERED, Detection, Percentile, ReportTimes, read_detection
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import (
-    Detection,
     IncidentEntry,
     Incidents,
-    Percentile,
-    RepetitionEntry,
-    ReportTimes,
     Summary,
     TimeWithoutService,
 )
@@ -27,15 +25,24 @@ from experimento.judgement.wording import (
     explain_added_answers,
     lacks_work_times,
 )
-from experimento.runs.detection import OwnFaults
-from experimento.stats.formatting import format_duration
+from experimento.output.document import Document, Facts, Moment, OnPage, Text, Untrusted, join
+from experimento.reports.run_events import format_time_of_day
+from experimento.runs.fault_record import (
+    FaultLog,
+    ReportOutcome,
+)
+from experimento.stats.formatting import format_duration, format_roughly
 from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.metrics import Metric
+from experimento.stats.requirements import Requirement
 
 LISTED = 10  # incidents that a text report lists
+_MOST_ON_PAGE = 100  # misses that a page lists, and false alarms
+_MOST_IN_TEXT = 5
 _SOURCES = {
     "log": N_("el registro {name}"),
     "command": N_("la salida de «{name}»"),
+    "sql": N_("la consulta a {name}"),
     "url": N_("la dirección {name}"),
     "target": N_("el destino «{name}» del monitor de la suite"),
     "panel": N_("el estado de «{name}» en el panel de la suite (/api/state)"),
@@ -50,6 +57,7 @@ def list_detection_rows(summary: Summary) -> list[tuple[str, str]]:
 def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return what was observed."""
     rows = []
+    detection = read_detection(summary)
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
         is_refuted = any(item["subject"] == Metric.MASKED and item.get("refutes") for item in summary["requirements"])
@@ -62,12 +70,11 @@ def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
             share = None  # all were served, but their answers are in doubt
         notes = "; ".join(filter(None, (served, answers, "" if is_refuted else masked.get("doubt"))))
         rows.append((_("Enmascaramiento"), f"{percent(share)} ({notes})"))
-        if "noticed" in masked:
-            repetitions = count(len(summary["detection"]["repetitions"]))
-            of_total = _("{n} de {total}", n=count(masked["noticed"]), total=repetitions)
+        if detection and "noticed" in masked:
+            of_total = format_of_total(masked["noticed"], len(detection.repetitions))
             rows.append((_("Repeticiones que llegaron a un cliente"), of_total))
-    if detection := summary.get("detection"):
-        rows += _iter_detection_rows(detection)
+    if detection:
+        rows += [*_iter_circumstance_rows(detection), *_iter_figure_rows(detection)]
     return [*rows, *list_outage_rows(summary)]
 
 
@@ -108,72 +115,147 @@ def list_method_rows(summary: Summary) -> list[tuple[str, str]]:
     has_added_answers = masked and "unavailable" in masked and masked["unavailable"]["has_risen"]
     if masked and masked["bounded"] and not has_added_answers:  # the interval is that of the served share alone
         rows.append((_("Margen del enmascaramiento"), describe_interval(masked["low"], masked["high"])))
-    if not (detection := summary.get("detection")):
+    if not (detection := read_detection(summary)):
         return rows
-    misses = detection["misses"]
-    alarms = detection["false_alarms"]
+    misses = detection.misses
+    alarms = detection.false_alarms
     for title, times in (
-        (N_("Detección, {rank}"), detection["failures"]),
-        (N_("Detección de la recuperación, {rank}"), detection["recoveries"]),
+        (N_("Detección, {rank}"), detection.failures),
+        (N_("Detección de la recuperación, {rank}"), detection.recoveries),
     ):
-        rows += [(_(title, rank=rank), _describe_percentile(rank, times)) for rank in times["percentiles"]]
-    if misses["ratio"] is not None:
-        rows.append((_("Margen de los fallos no detectados"), describe_interval(misses["low"], misses["high"])))
-    if alarms["low"] is not None and alarms["high"] is not None:
-        rows.append((_("Ritmo de falsas alarmas"), describe_hourly_interval(alarms["low"], alarms["high"])))
+        rows += [(_(title, rank=rank), _describe_percentile(rank, times)) for rank in times.percentiles]
+    if misses.ratio is not None:
+        rows.append((_("Margen de los fallos no detectados"), describe_interval(misses.low, misses.high)))
+    if alarms.low is not None and alarms.high is not None:
+        rows.append((_("Ritmo de falsas alarmas"), describe_hourly_interval(alarms.low, alarms.high)))
     rows.append((_("Observador"), _describe_observer(detection)))
-    if "own" in detection:
-        return [*rows, (_("Emparejamiento"), _describe_pairing(detection["own"], detection["timeout"]))]
+    if log := detection.own:
+        return [*rows, (_("Emparejamiento"), _describe_pairing(log, detection.timeout))]
     return [*rows, (_("Fases"), _describe_phases(detection))]
 
 
-def _iter_detection_rows(detection: Detection) -> Iterator[tuple[str, str]]:
-    failures = detection["failures"]
-    misses = detection["misses"]
-    alarms = detection["false_alarms"]
-    if detection["stopped"]:
-        yield _("Experimento incompleto"), detection["stopped"]
-    if own := detection.get("own"):
-        yield _("Leído"), _describe_lines_read(own, len(detection["repetitions"]))
-    elif early_ends := _describe_early_ends(detection):
+def _iter_circumstance_rows(detection: Detection) -> Iterator[tuple[str, str]]:
+    log = detection.own
+    if detection.stopped:
+        yield _("Experimento incompleto"), detection.stopped
+    if log:
+        yield _("Leído"), _describe_lines_read(log, len(detection.repetitions))
+    if detection.close_lines:
+        yield _("Cada línea cuenta como un fallo"), detection.close_lines
+    if detection.has_ends and (early_ends := _describe_early_ends(detection)):
         yield _("Duración real del fallo"), early_ends
-    if own and is_untimed(detection):
-        why = _(BUFFERED) if own["is_buffered"] else _("no se sabe a qué fallo responde cada alarma")
+    if not detection.is_timed:
+        why = _(BUFFERED) if log and log.is_buffered else _("no se sabe a qué fallo responde cada alarma")
         yield _("Tiempo de detección"), _("no se midió, porque {why}", why=why)
-    if failures["percentiles"]:
-        yield _("Tiempo de detección"), _format_report_times(failures)
-    if detection["recoveries"]["percentiles"]:
-        yield _("Detección de la recuperación"), _format_report_times(detection["recoveries"])
-    if misses["ratio"] is not None:
-        of_total = _("{n} de {total}", n=count(misses["count"]), total=count(len(detection["repetitions"])))
-        yield _("Fallos no detectados"), of_total
-    if late := detection.get("late"):
-        yield _("Alarmas que llegaron tarde"), count(late)
-    if alarms["per_hour"] is not None:
-        yield _("Falsas alarmas"), describe_false_alarms(alarms["count"], alarms["healthy"])
-    if own and own["unsure_alarms"]:
-        yield _("Alarmas dudosas"), count(own["unsure_alarms"])
-    if own and detection["causes"]:
-        yield _("Sin observar"), f"{count(failures['unobserved'])}: {'; '.join(detection['causes'])}"
-    elif detection["causes"]:
-        numbers = {side: count(detection[side]["unobserved"]) for side in ("failures", "recoveries")}
-        text = _("fallos {failures}, recuperaciones {recoveries}", **numbers)
-        yield _("Sin observar"), f"{text}: {'; '.join(detection['causes'])}"
 
 
-def _describe_lines_read(own: OwnFaults, faults: int) -> str:
+def _iter_figure_rows(detection: Detection) -> Iterator[tuple[str, str]]:
+    log = detection.own
+    alarms = detection.false_alarms
+    if detection.failures.percentiles:
+        yield _("Tiempo de detección"), _format_report_times(detection.failures)
+    if detection.recoveries.percentiles:
+        yield _("Detección de la recuperación"), _format_report_times(detection.recoveries)
+    if detection.misses.count is not None:
+        yield _("Fallos no detectados"), format_of_total(detection.misses.count, len(detection.repetitions))
+    if detection.late:
+        yield _("Alarmas que llegaron tarde"), count(detection.late)
+    if alarms.healthy:
+        yield _("Falsas alarmas"), describe_false_alarms(alarms.count, alarms.healthy, log)
+    if log and log.unsure_alarms:
+        yield _("Alarmas dudosas"), count(log.unsure_alarms)
+    if detection.causes:
+        number = count(detection.failures.unobserved)
+        if detection.has_ends:
+            recoveries = count(detection.recoveries.unobserved)
+            number = _("fallos {failures}, recuperaciones {recoveries}", failures=number, recoveries=recoveries)
+        yield _("Sin observar"), f"{number}: {'; '.join(detection.causes)}"
+
+
+def list_detection_cells(detection: Detection, ranks: Sequence[str]) -> list[str]:
+    """Return the time to detect at each percentile, the misses and the false alarms. A dash is not measured."""
+    percentiles = detection.failures.percentiles
+    missed = detection.misses.count
+    return [
+        *(_format_percentile(percentiles[rank]) if rank in percentiles else "—" for rank in ranks),
+        "—" if missed is None else format_of_total(missed, len(detection.repetitions)),
+        count(detection.false_alarms.count) if detection.false_alarms.healthy else "—",
+    ]
+
+
+def describe_detections(detections: Sequence[Detection]) -> str:
+    """Say what a monitor did in these runs, as in "detected 9 of 10 faults, usually in 1 s and at most in 2 s"."""
+    seen = sum(detection.failures.seen for detection in detections)
+    total = sum(len(detection.repetitions) for detection in detections)
+    text = _("detectó {n} de {total} fallos", n=count(seen), total=count(total))
+    if any(detection.close_lines for detection in detections):
+        text = _("{what} (contando cada línea como un fallo)", what=text)
+    if unobserved := sum(detection.failures.unobserved for detection in detections):
+        text = _("{what} (sin observar: {n})", what=text, n=count(unobserved))
+    if times := [time for detection in detections for time in detection.times]:
+        sentence = N_("{what}, normalmente en {typical} y como mucho en {slowest}")
+        text = _(sentence, what=text, typical=format_duration(median_low(times)), slowest=format_duration(max(times)))
+    if not any(detection.false_alarms.healthy for detection in detections):
+        return text
+    alarms = sum(len(detection.false_alarms.at) for detection in detections)
+    return ngettext(
+        "{what}, con {n} falsa alarma", "{what}, con {n} falsas alarmas", alarms, what=text, n=count(alarms)
+    )
+
+
+def list_slow_reports(detection: Detection, required: Sequence[Requirement]) -> list[str]:
+    """Say how many reports missed a required time, since "detected 10 of 10" alone reads as a success."""
+    sentences = []
+    for limit in sorted({item.value for item in required if item.metric is Metric.DETECTION}):
+        if slow := sum(time > limit for time in detection.times):
+            sentences.append(_("Avisos que tardaron más de {time}: {n}.", n=count(slow), time=format_duration(limit)))
+    return sentences
+
+
+def build_error_lists(summary: Summary) -> Document:
+    """Return the first misses and false alarms, each with its time and, if it is stored, its id."""
+    if not (detection := read_detection(summary)):
+        return []
+    misses = [(entry.injected, entry.id) for entry in detection.repetitions if entry.outcome is ReportOutcome.MISSED]
+    false_alarms = list(zip_longest(detection.false_alarms.at, detection.false_alarms.ids))
+    lists = {_("Cuándo ocurrió cada fallo no detectado"): misses, _("Cuándo llegó cada falsa alarma"): false_alarms}
+
+    def list_first(most: int) -> Document:
+        return [Facts([(title, _format_moments(events, most)) for title, events in lists.items() if events])]
+
+    return [OnPage(list_first(_MOST_ON_PAGE), list_first(_MOST_IN_TEXT))]
+
+
+def _format_moments(events: Sequence[tuple[int, str | None]], most: int) -> Text:
+    """Return times and their ids as in "13:05:07 (id 17), 13:05:09 (id 23) and 4 more"."""
+    moments: list[Text] = [
+        [Moment(at, format_time_of_day(at)), [" (id ", Untrusted(name), ")"] if name else ""]
+        for at, name in events[:most]
+    ]
+    more = " " + _("y {n} más", n=count(len(events) - most)) if len(events) > most else ""
+    return [join(", ", moments), more]
+
+
+def format_of_total(part: int, total: int) -> str:
+    return _("{n} de {total}", n=count(part), total=count(total))
+
+
+def _describe_lines_read(log: FaultLog, faults: int) -> str:
     """Count the faults and alarms, and the lines that `lasts` joined. Too long a value hides misses."""
-    text = _("fallos: {faults} · alarmas: {alarms}", faults=count(faults), alarms=count(own["alarms"]))
-    if not own["lasts"] or own["lines"] == faults:
+    text = _("fallos: {faults} · alarmas: {alarms}", faults=count(faults), alarms=count(log.alarms))
+    if not log.lasts or log.lines == faults:
         return text
     sentence = N_("{read}; esos fallos son {n} líneas, porque «lasts» une las que distan menos de {time}")
-    return _(sentence, read=text, n=count(own["lines"]), time=format_duration(own["lasts"]))
+    return _(sentence, read=text, n=count(log.lines), time=format_duration(log.lasts))
 
 
 def _describe_early_ends(detection: Detection) -> str:
-    """Describe the faults that something else ended; "" if there were none."""
-    repetitions = detection["repetitions"]
-    durations = [entry["undone"] - entry["injected"] for entry in repetitions if _has_ended_early(entry, detection)]
+    """Describe the faults that ended before their undo was due; "" if there were none."""
+    durations = []
+    for entry in detection.repetitions:
+        waited = detection.timeout if entry.detection is None else entry.detection
+        if (duration := entry.undone - entry.injected) < max(waited, detection.hold):
+            durations.append(duration)
     if not durations:
         return ""
     return _(
@@ -182,40 +264,34 @@ def _describe_early_ends(detection: Detection) -> str:
         shortest=format_duration(min(durations)),
         longest=format_duration(max(durations)),
         n=count(len(durations)),
-        total=count(len(repetitions)),
+        total=count(len(detection.repetitions)),
     )
 
 
-def _has_ended_early(entry: RepetitionEntry, detection: Detection) -> bool:
-    """Return whether a fault ended before its undo was due: at its report or timeout, and after its least time."""
-    waited = detection["timeout"] if entry["detection"] is None else entry["detection"]
-    return entry["undone"] - entry["injected"] < max(waited, detection.get("hold", 0))
-
-
 def _format_report_times(times: ReportTimes) -> str:
-    if not times["seen"]:
+    if not times.seen:
         return _("sin aviso")
-    extremes = {"shortest": format_duration(times["shortest"]), "longest": format_duration(times["longest"])}
-    percentiles = (f"{rank} {format_percentile(figures)}" for rank, figures in times["percentiles"].items())
+    extremes = {"shortest": format_duration(times.shortest), "longest": format_duration(times.longest)}
+    percentiles = (f"{rank} {_format_percentile(percentile)}" for rank, percentile in times.percentiles.items())
     return " · ".join([_("de {shortest} a {longest}", **extremes), *percentiles])
 
 
-def format_percentile(figures: Percentile) -> str:
+def _format_percentile(percentile: Percentile) -> str:
     """Format the observed value of a percentile. It has none if it falls among the reports that never came."""
-    return _("sin aviso") if figures["value"] is None else format_duration(figures["value"])
+    return _("sin aviso") if percentile.value is None else format_duration(percentile.value)
 
 
 def _describe_percentile(rank: str, times: ReportTimes) -> str:
     """Describe a percentile with its 95 % confidence interval, or with the reason why it has no upper bound."""
-    figures = times["percentiles"][rank]
-    if figures["value"] is None:
+    percentile = times.percentiles[rank]
+    if percentile.value is None:
         return _("no tiene valor, porque demasiados avisos no llegaron")
-    value, low, high = map(format_duration, (figures["value"], figures["low"], figures["high"]))
-    if figures["high"] is not None and not figures["low"]:
+    value, low, high = map(format_duration, (percentile.value, percentile.low, percentile.high))
+    if percentile.high is not None and not percentile.low:
         text = _("con un {sure} de confianza, como mucho {high}", sure=percent(0.95), high=high)
-    elif figures["high"] is not None:
+    elif percentile.high is not None:
         text = _("con un {sure} de confianza, entre {low} y {high}", sure=percent(0.95), low=low, high=high)
-    elif times["missed"] or times["unobserved"]:
+    elif times.missed or times.unobserved:
         text = _("el valor real puede ser mayor, porque faltan algunos avisos")
     else:
         needed = count(count_flawless_needed(float(rank[1:]) / 100))
@@ -223,42 +299,47 @@ def _describe_percentile(rank: str, times: ReportTimes) -> str:
     return f"{value}; {text}"
 
 
-def describe_source(detection: Detection) -> str:
-    """Name the monitor by where it is read, as in "the log monitor.log"."""
-    return _(_SOURCES.get(detection["source"], "{name}"), name=detection["monitor"])
+def describe_source(kind: str, name: str) -> str:
+    """Name where faults or alarms are read, as in "the log monitor.log"."""
+    return _(_SOURCES.get(kind, "{name}"), name=name)
+
+
+def describe_logged_fault(detection: Detection) -> str:
+    """Say where a system logs its fault, and for how long that was watched; "" for an injected fault."""
+    if not (log := detection.own):
+        return ""
+    sentence = N_("«{name}», que el propio sistema produce y anota en {source}; observado durante {time}")
+    return _(
+        sentence, name=detection.fault, source=describe_source(log.source, log.name), time=format_roughly(log.watched)
+    )
 
 
 def _describe_observer(detection: Detection) -> str:
-    source = describe_source(detection)
-    parts = [_("lee {source} cada {poll}", source=source, poll=format_duration(detection["poll"]))]
-    if (reading := detection["failures"]["reading"]) is not None:
+    source = describe_source(detection.source, detection.monitor)
+    parts = [_("lee {source} cada {poll}", source=source, poll=format_duration(detection.poll))]
+    if (reading := detection.failures.reading) is not None:
         parts.append(_("resolución medida: {time}", time=format_duration(reading)))
-    if (action := detection["failures"]["action"]) is not None:
+    if (action := detection.failures.action) is not None:
         parts.append(_("los tiempos incluyen la inyección, que tardó hasta {time}", time=format_duration(action)))
-    if "own" not in detection:
-        parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection["timeout"])))
+    if detection.has_ends:
+        parts.append(_("plazo para avisar de cada fallo: {time}", time=format_duration(detection.timeout)))
     return "; ".join(parts)
 
 
-def describe_fault_source(own: OwnFaults) -> str:
-    """Name where a system's own faults are read, as in "the log engine.csv"."""
-    return _(_SOURCES.get(own["source"], "{name}"), name=own["name"])
-
-
-def _describe_pairing(own: OwnFaults, timeout: int) -> str:
-    source = describe_fault_source(own)
-    if own["is_by_id"]:
+def _describe_pairing(log: FaultLog, timeout: int) -> str:
+    source = describe_source(log.source, log.name)
+    if log.is_by_id:
         return _("cada fallo que muestra {source}, con la alarma que lleva su id", source=source)
     sentence = N_("cada fallo que muestra {source}, con la siguiente alarma libre, si llega en {time}")
     return _(sentence, source=source, time=format_duration(timeout))
 
 
 def _describe_phases(detection: Detection) -> str:
-    text = _("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}",
-             spread=format_duration(detection["spread"]), seed=detection["seed"])  # fmt: skip
-    if hold := detection.get("hold"):
-        text += "; " + _("cada fallo se mantiene al menos {time}", time=format_duration(hold))
-    if detection["period"] is not None:
+    sentence = N_("espera aleatoria de 0 a {spread} antes de cada fallo, semilla {seed}")
+    text = _(sentence, spread=format_duration(detection.spread), seed=detection.seed)
+    if detection.hold:
+        text += "; " + _("cada fallo se mantiene al menos {time}", time=format_duration(detection.hold))
+    if detection.period is not None:
         return text
     return _("{phases}; con «period» en [monitor], todas las fases son igual de probables", phases=text)
 
@@ -345,26 +426,19 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
             duration = "inf" if is_measured and gap["duration"] is None else gap["duration"]
             yield "time_without_service", str(number), {**gap, "duration": duration, "unmeasured": unmeasured}
     if detection := summary.get("detection"):
-        settings: Mapping[str, Any] = detection
-        yield (
-            "detection",
-            "",
-            {key: settings[key] for key in ("seed", "spread", "period", "timeout", "poll", "planned")},
-        )
+        settings = ("seed", "spread", "period", "timeout", "poll", "planned")
+        yield "detection", "", {key: detection[key] for key in settings}
         for side in ("failures", "recoveries"):
-            yield "detection", side, {key: value for key, value in settings[side].items() if key != "percentiles"}
-            for rank, figures in settings[side]["percentiles"].items():
-                yield (
-                    "detection",
-                    f"{side}_{rank}",
-                    {key: "inf" if time is None else time for key, time in figures.items()},
-                )
+            yield "detection", side, {**detection[side], "percentiles": None}
+            for rank, figures in detection[side]["percentiles"].items():
+                bounds = {key: "inf" if time is None else time for key, time in figures.items()}
+                yield "detection", f"{side}_{rank}", bounds
         if own := detection.get("own"):
             yield "detection", "own", {**own, "name": None}
         yield "detection", "misses", detection["misses"]
-        yield "detection", "false_alarms", {**detection["false_alarms"], "at": None}
+        yield "detection", "false_alarms", {**detection["false_alarms"], "at": None, "ids": None}
         for number, repetition in enumerate(detection["repetitions"], 1):
-            yield "repetition", str(number), {**repetition, "cause": None}
+            yield "repetition", str(number), {**repetition, "cause": None, "id": None}
     if incidents := summary.get("incidents"):
         for entry in incidents["list"]:
             times = {"first_failure": entry["first_failure"], "detected": entry["detected"]}

@@ -1,14 +1,22 @@
 """Lay out the charts that templates/plots.html draws as SVG. Positions are percentages, so a chart fits any width."""
 
 from math import floor, log10
-from typing import Any
+from typing import Any, NamedTuple
 
-from experimento.judgement.detection import is_untimed
+from comun.i18n.language import _
+from experimento.judgement.detection import read_detection
 from experimento.judgement.models import Summary
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric, MetricKind
 
 _MOST_TICKS = 5  # their labels fit a phone
+
+
+class _Point(NamedTuple):
+    x: float
+    y: float
+    style: str  # its CSS class
+    title: str
 
 
 def choose_ticks(high: float, most: int = _MOST_TICKS) -> list[float]:
@@ -28,18 +36,17 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
 
     The axis reaches at least to `longest` microseconds, so that two charts can share it.
     """
-    if not (detection := summary.get("detection")) or not (repetitions := detection["repetitions"]):
+    detection = read_detection(summary)
+    if not (detection and detection.repetitions and detection.is_timed):
         return None
-    if is_untimed(detection):
-        return None
+    repetitions = detection.repetitions
     limits = [
         (item["limit"], item["text"])
         for item in summary["requirements"]
         if (item["kind"], item["subject"]) == (MetricKind.TIME.value, Metric.DETECTION) and item["limit"]
     ]
-    high = 1.2 * max(
-        longest, detection["failures"]["longest"] or detection["timeout"], *(limit for limit, _text in limits)
-    )
+    slowest = detection.failures.longest or detection.timeout
+    high = 1.2 * max(longest, slowest, *(limit for limit, _text in limits))
 
     def to_x(number: float) -> float:
         return scale_to_axis(number - 0.5, len(repetitions))
@@ -49,16 +56,21 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
         *(int(tick) for tick in choose_ticks(max(len(repetitions), _MOST_TICKS)) if 1 < tick <= len(repetitions)),
     ]
     return {
-        "is_own": "own" in detection,
+        "x_title": _("fallo") if detection.own else _("repetición"),
         "x": [(to_x(number), number) for number in numbers],
         "y": [(100 - scale_to_axis(tick, high), format_duration(tick) if tick else "0") for tick in choose_ticks(high)],
         "limits": [(100 - scale_to_axis(limit, high), text) for limit, text in limits],
         "points": [
-            (
-                to_x(number),
-                0 if repetition["detection"] is None else 100 - scale_to_axis(repetition["detection"], high),
-                {**repetition, "is_late": any((repetition["detection"] or 0) > limit for limit, _text in limits)},
+            _Point(
+                x=to_x(number),
+                y=0 if entry.detection is None else 100 - scale_to_axis(entry.detection, high),
+                style="late" if any((entry.detection or 0) > limit for limit, _text in limits) else entry.outcome,
+                title=entry.cause or _describe_delay(entry.detection),
             )
-            for number, repetition in enumerate(repetitions, 1)
+            for number, entry in enumerate(repetitions, 1)
         ],
     }
+
+
+def _describe_delay(delay: int | None) -> str:
+    return _("sin aviso") if delay is None else format_duration(delay)

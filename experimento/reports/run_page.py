@@ -9,6 +9,7 @@ from comun.i18n.language import _, ngettext
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.accounting import count_unallowed
+from experimento.judgement.detection import read_detection
 from experimento.judgement.models import EventEntry, Share, Summary, TimeAvailability, TrailSample
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output.document import (
@@ -448,7 +449,8 @@ def build_incident_lanes(summary: Summary) -> dict[str, Any] | None:
     for entry in incidents["list"]:
         times = [seconds(entry[key]) for key in ("first_failure", "detected", "recovered")]
         targets.setdefault(detection.get_target_title(entry["target"]), []).append(times)
-    alarms = summary["detection"]["false_alarms"]["at"] if "detection" in summary else []
+    figures = read_detection(summary)
+    alarms = figures.false_alarms.at if figures else []
     return {"targets": list(targets.items())[:_LANES], "alarms": [seconds(at) for at in alarms]}
 
 

@@ -14,8 +14,9 @@ from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.accounting import count_unallowed, explain_unchecked
+from experimento.judgement.detection import read_detection
 from experimento.judgement.judging import is_closed_model
-from experimento.judgement.models import RequirementResult, Summary
+from experimento.judgement.models import Summary
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
@@ -41,7 +42,12 @@ from experimento.output.document import (
 from experimento.output.terminal import Paint, plain
 from experimento.reconciliation.findings import FINDING_TITLES
 from experimento.reports import advice, run_page
-from experimento.reports.detection import describe_incidents, describe_reliability, list_detection_rows
+from experimento.reports.detection import (
+    build_error_lists,
+    describe_incidents,
+    describe_reliability,
+    list_detection_rows,
+)
 from experimento.reports.provenance import (
     build_edit_section,
     build_hypothesis,
@@ -49,13 +55,13 @@ from experimento.reports.provenance import (
     list_code_warnings,
     list_provenance_rows,
 )
+from experimento.reports.requirements import build_requirement_item, list_brief_requirement_lines
 from experimento.reports.run_events import summarize_events
 from experimento.reports.value_counts import build_value_section
 from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
-from experimento.stats.metrics import Metric, find_metric
-from experimento.stats.verdict import Verdict
+from experimento.stats.metrics import Metric
 
 EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}
 EXIT_COLOURS = {code: tone.colour for code, tone in EXIT_TONES.items()}
@@ -111,8 +117,7 @@ def print_report(summary: Summary) -> None:
 
 
 def _build_answer(summary: Summary) -> Answer:
-    quotations = wording.list_quotations(summary)
-    results = [build_requirement_item(item, quotations) for item in summary["requirements"]]
+    results = [build_requirement_item(item, summary) for item in summary["requirements"]]
     results += [Item(_quote(gap), tone=Tone.UNSURE) for gap in _list_unmentioned_gaps(summary)]
     content: Document = [
         OnPage(
@@ -140,7 +145,7 @@ def _build_page_checklist(summary: Summary, results: Sequence[Item]) -> Document
     assuming = [(index, item) for index, item in enumerate(summary["requirements"]) if item["groups"]]
     assumptions = []
     for index, item in assuming[1:]:
-        checklist[index] = build_requirement_item({**item, "groups": None})
+        checklist[index] = build_requirement_item({**item, "groups": None}, summary)
         assumptions.append((Styled(item["text"], code=True), wording.explain_assumption(item)))
     limits = Details(_("Qué no demuestra esta ejecución"), [Facts(assumptions), *_build_limits(summary)])
     return [Bullets(checklist), *_build_problems(summary), _build_warnings(summary), limits]
@@ -178,23 +183,6 @@ def _build_warnings(summary: Summary) -> Paragraph:
     return Paragraph(warnings, Emphasis.WARNING)
 
 
-def build_requirement_item(item: RequirementResult, quotations: Sequence[str] = ()) -> Item:
-    """Return a requirement as a line of a checklist: its verdict, and under it the reason and what it assumes."""
-    reason = _quote_reason(item, wording.format_sentences(item["reason"], quotations))
-    details = [reason, *filter(None, [wording.explain_assumption(item)])]
-    return Item(build_requirement_title(item), details, Tone(item["verdict"]))
-
-
-def build_requirement_title(item: RequirementResult) -> Text:
-    """Return a requirement with its verdict and its measured value."""
-    verdict = Styled(Verdict(item["verdict"]).text, bold=True)
-    return [Styled(item["text"], code=True), ": ", verdict, " · ", wording.describe_observed(item)]
-
-
-def _quote_reason(item: RequirementResult, reason: str) -> Text:
-    return _quote(reason) if find_metric(item["subject"]).of_monitor else reason  # only these can quote another program
-
-
 def _list_alarms(summary: Summary) -> list[str]:
     if is_contradictory(summary):
         return [_("Los testigos no concuerdan: mientras no se explique, ninguna cifra de abajo es de fiar.")]
@@ -210,10 +198,10 @@ def _list_alarms(summary: Summary) -> list[str]:
 
 
 def _build_detection(summary: Summary) -> Section:
-    detection = summary.get("detection")
-    title = _quote(_("Detección del fallo «{name}»", name=detection["fault"])) if detection else _("Durante el fallo")
+    detection = read_detection(summary)
+    title = _quote(_("Detección del fallo «{name}»", name=detection.fault)) if detection else _("Durante el fallo")
     rows = [(name, _quote(text)) for name, text in list_detection_rows(summary)]
-    return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary))])
+    return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary)), *build_error_lists(summary)])
 
 
 def _build_timeline(summary: Summary) -> OnPage:
@@ -286,34 +274,18 @@ def list_brief_lines(summary: Summary, paint: Paint = plain) -> list[str]:
     lines += [*_describe_accounting(summary)[1:], _describe_availability(summary)[0], *_list_refusal_reasons(summary)]
     lines += wording.describe_edited_difference(summary)
     for item in summary["requirements"]:
-        lines += _list_brief_requirement_lines(item, paint)
-    lines += [mark_with_verdict(Verdict.INCONCLUSIVE, gap, paint) for gap in _list_unmentioned_gaps(summary)]
+        lines += list_brief_requirement_lines(item, paint)
+    lines += [terminal.render_text(Marked(Tone.UNSURE, gap), paint) for gap in _list_unmentioned_gaps(summary)]
     lines += [_("Aviso: {warning}", warning=warning) for warning in summary["run"]["warnings"]]
     lines += list_code_warnings(summary["run"]["made_with"])
     verdict = paint(get_headline(summary), EXIT_COLOURS[Exit(summary["exit"])])
     return [*lines, _("Veredicto: {verdict}", verdict=verdict), *summary.get("problems", ())]
 
 
-def _list_brief_requirement_lines(item: RequirementResult, paint: Paint) -> list[str]:
-    """Return a requirement with its measured value, and with its reason if the rest of the report leaves it unclear."""
-    verdict = Verdict(item["verdict"])
-    observed = wording.describe_observed(item)
-    if verdict is Verdict.MET or _is_evident(item):
-        title = mark_with_verdict(verdict, f"{item['text']}: {verdict.text}", paint)
-        return [f"{title} · {observed}"]
-    return [f"{format_requirement(item, paint)} ({wording.format_inline_reason(item['reason'])})", f"  {observed}"]
-
-
 def _list_unmentioned_gaps(summary: Summary) -> list[str]:
     """Return the gaps that are not already the reason of a requirement."""
     reasons = {item["reason"] for item in summary["requirements"]}
     return [gap for gap in get_gaps(summary) if gap not in reasons]
-
-
-def _is_evident(item: RequirementResult) -> bool:
-    """Return whether the service's interval, or the advice of a longer run, already explains this result."""
-    is_refuted = item["verdict"] == Verdict.NOT_MET and item["high"] is not None and item["high"] < item["target"]
-    return item["subject"] == "service" and (is_refuted or bool(item["more"]))
 
 
 def get_headline(summary: Summary) -> str:
@@ -330,18 +302,6 @@ def get_headline(summary: Summary) -> str:
         return _("Hay peticiones perdidas")
     has_losses = count_unallowed(accounting, "lost")
     return _("Hay peticiones perdidas y duplicadas") if has_losses else _("Hay peticiones duplicadas")
-
-
-def format_requirement(item: RequirementResult, paint: Paint = plain) -> str:
-    """Return a requirement with its sign and verdict, such as `✓ lost==0: cumple`."""
-    return mark_with_verdict(
-        Verdict(item["verdict"]), f"{item['text']}: {wording.describe_requirement_verdict(item)}", paint
-    )
-
-
-def mark_with_verdict(verdict: Verdict, text: str, paint: Paint = plain) -> str:
-    """Return the text after the verdict's sign, in its colour."""
-    return terminal.render_text(Marked(Tone(verdict.value), text), paint)
 
 
 def get_gaps(summary: Summary) -> list[str]:

@@ -12,6 +12,7 @@ from comun.messages import DEADLINE, Status
 from experimento.runs import detection, events, records, trails
 from experimento.runs.detection import Injection, MonitorIncident, Observations
 from experimento.runs.events import Event
+from experimento.runs.fault_record import FaultRecord, build_fault_record
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
@@ -39,6 +40,10 @@ class Run:
     injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
     fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
     ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
+    detection: FaultRecord | None = field(init=False, repr=False, compare=False)  # the `observations`, typed
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "detection", self.observations and build_fault_record(self.observations))
 
     @property
     def deadline(self) -> float:

@@ -52,14 +52,15 @@ def validate(value: object, model: type[T], name: str = "") -> T:
     Raises WrongShape with the first invalid field (`name` for the value itself), or KeyError for a missing field.
     """
     try:
-        _get_adapter(cast("Any", model)).validator.validate_python(value, strict=True)
+        make_adapter(cast("Any", model)).validator.validate_python(value, strict=True)
     except ValueError as exc:  # pydantic's ValidationError
         raise _translate_error(cast("Any", exc).errors(), name) from exc
     return cast("T", value)
 
 
 @lru_cache
-def _get_adapter(model: Any) -> "TypeAdapter[Any]":
+def make_adapter(model: Any) -> "TypeAdapter[Any]":
+    """Return the validator and serialiser of a model."""
     from pydantic import TypeAdapter  # noqa: PLC0415
 
     return TypeAdapter(model)

@@ -21,6 +21,11 @@ def format_duration(microseconds: float | None) -> str:
     return joined(_format_significant(microseconds / 60e6), f"{THIN}min")
 
 
+def format_roughly(microseconds: float) -> str:
+    """Format a duration with two digits, so that 5.003 and 5.011 s read alike."""
+    return format_duration(float(f"{microseconds:.2g}"))
+
+
 def _format_significant(value: float) -> str:
     size = abs(value)
     places = 0 if size >= 99.95 or value == int(value) else 1 if size >= 9.995 else 2

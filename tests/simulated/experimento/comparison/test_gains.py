@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.comparison.statements import spell_requirement
+from experimento.reports.requirements import spell_requirement
 from experimento.runs import records
 from experimento.runs.detection import DETECTION, INJECTION
 from experimento.runs.events import Event, EventKind

@@ -1,10 +1,16 @@
 """The verdict on a system's own faults agrees with the record that the system keeps."""
 
+import re
+from dataclasses import replace
+
 import pytest
 
 from experimento.reports.detection import list_measured_rows
+from experimento.reports.formats import render
+from tests.simulated.experimento.judgement.test_summary import judged
+from tests.support.made_run import START, make_run
 from tests.support.seeds import read_seeds
-from tests.support.self_failing import SelfFailing, draw_system
+from tests.support.self_failing import SECOND, SelfFailing, draw_system
 
 REQUIRED = ("misses<10%", "false_alarms==0", "detection_p90<5s")
 MONITORS = ("sound", "weak", "random")
@@ -125,11 +131,122 @@ def test_faults_that_overlap_still_refute_a_monitor_that_died(requirement, tmp_p
     assert summary["verdict"] == "not_met"
 
 
-def test_a_miss_without_lasts_says_that_each_line_was_one_fault(tmp_path):
-    (result,) = make_heartbeat(misses=0.3, lag=0.05, sets_lasts=False).judge(tmp_path, "misses==0")["requirements"]
+def make_wordy_heartbeat(**changes):
+    """Its file lacks `lasts`. With this seed, no two of its silences are in a row."""
+    return make_heartbeat(**{"tick": 4.0, "seconds": 700, "lag": 0.05, "sets_lasts": False, "seed": 29} | changes)
 
-    assert result["verdict"] == "not_met"
-    assert "cada línea contó como un fallo" in result["reason"]
+
+def read_advised_lasts(result):
+    return int(re.search(r'lasts = "(\d+)ms"', result["reason"])[1]) / 1_000
+
+
+@pytest.mark.parametrize("keys", ["", "timeout = '3s'"])
+@pytest.mark.parametrize(("lines", "line_gap"), [(2, 0.3), (3, 0.1), (9, 0.3), (3, 0.00001), (9, 0.02)])
+def test_several_lines_to_a_fault_refute_no_sound_monitor_and_give_the_lasts(lines, line_gap, keys, tmp_path):
+    system = make_wordy_heartbeat(lines=lines, line_gap=line_gap, keys=keys)
+
+    summary = system.judge(tmp_path, "misses==0", "misses<30%", "detection_p50<1s")
+
+    assert get_verdicts(summary) == ["inconclusive"] * 3
+    for result in summary["requirements"]:
+        assert line_gap < read_advised_lasts(result) <= 1.5 * line_gap + 0.05
+        assert f"grupos: {len(system.lags)})" in result["reason"]
+        assert result["observed"] is None
+
+
+def test_two_silences_with_one_alarm_give_a_lasts_above_the_tick(tmp_path):
+    system = make_heartbeat(fails=0.15, lag=0.05, seconds=400, sets_lasts=False)
+
+    (result,) = system.judge(tmp_path, "misses==0")["requirements"]
+
+    assert result["verdict"] == "inconclusive"
+    assert system.tick < read_advised_lasts(result) < 2 * system.tick
+
+
+@pytest.mark.parametrize(("tick", "fails"), [(0.5, 0.3), (1.0, 0.1), (2.0, 0.2)])
+@pytest.mark.parametrize("seed", range(2))
+def test_one_line_faults_at_random_ticks_still_refute_a_weak_monitor(seed, tick, fails, tmp_path):
+    seconds = 100 * tick / fails
+    system = make_heartbeat(tick=tick, fails=fails, seconds=seconds, misses=0.3, lag=0.05, sets_lasts=False, seed=seed)
+
+    summary = system.judge(tmp_path, "misses==0", "misses<10%")
+
+    assert get_verdicts(summary) == ["not_met"] * 2
+    assert "grupos" not in render(summary, "text")
+
+
+def test_a_monitor_that_is_weak_however_lines_are_counted_is_refuted(tmp_path):
+    summary = make_wordy_heartbeat(lines=3, line_gap=0.1, dies_at=200).judge(tmp_path, "misses==0")
+
+    assert summary["verdict"] == "not_met"
+
+
+def store_lines(lines, false_alarms=(), *, is_by_id=False):
+    """Return a run of these lines, each with its second, its id and whether an alarm answered it 10 ms later."""
+    repetitions = []
+    for second, name, is_seen in lines:
+        at = START + round(second * SECOND)
+        line = {"start": at - 10_000, "end": at, "outcome": "unobserved", "after": at, "at": None, "obstacle": None}
+        report = {"outcome": "seen", "at": at + 10_000} if is_seen else {"outcome": "missed", "after": at + SECOND}
+        repetitions.append({"wait": 0, "failure": line | report, "recovery": line, **({"id": name} if name else {})})
+    watched = round((second + 5) * SECOND)
+    own = {
+        "source": "sql", "name": "service.db", "watched": watched, "lines": len(lines), "lasts": 0, "alarms": 0,
+        "unsure_alarms": 0, "is_by_id": is_by_id, "is_buffered": False, "chance": 0.0,
+    }  # fmt: skip
+    alarms = [{"at": START + round(second * SECOND), "cleared": None, "id": name} for second, name in false_alarms]
+    observations = {
+        "fault": "silence", "source": "sql", "monitor": "monitor.db", "seed": 0, "spread": 0, "period": None,
+        "timeout": SECOND, "poll": 10_000, "planned": len(lines), "repetitions": repetitions, "false_alarms": alarms,
+        "healthy": watched // 2, "blind": 0, "stopped": None, "own": own,
+    }  # fmt: skip
+    return replace(make_run(50), observations=observations)
+
+
+ANSWERED_TRIPLES = [(10 * fault + 0.1 * line, "", True) for fault in range(1, 20) for line in range(3)]
+
+
+@pytest.mark.parametrize(
+    ("false_alarms", "requirement", "verdict"),
+    [
+        ([], "misses==0", "met"),  # as lines, and as faults
+        ([], "misses<10%", "inconclusive"),  # 57 faults would prove it, but 19 do not
+        ([(10.5, "")], "false_alarms==0", "inconclusive"),  # it may repeat the alarm of the first fault
+        ([(15, "")], "false_alarms==0", "not_met"),
+    ],
+)
+def test_close_lines_matter_only_if_joining_them_changes_the_verdict(false_alarms, requirement, verdict):
+    assert get_verdicts(judged(store_lines(ANSWERED_TRIPLES, false_alarms), requirement)) == [verdict]
+
+
+@pytest.mark.parametrize(
+    ("name_line", "verdict"),
+    [("{fault}", "inconclusive"), ("{fault}-{line}", "not_met"), ("", "not_met")],  # an older run has no ids
+)
+def test_lines_that_were_paired_by_id_are_joined_only_with_the_same_id(name_line, verdict):
+    lines = [
+        (10 * fault + 1.2 * line, name_line.format(fault=fault, line=line), line == 0)
+        for fault in range(1, 20)
+        for line in range(2)
+    ]
+
+    assert get_verdicts(judged(store_lines(lines, is_by_id=True), "misses==0")) == [verdict]
+
+
+@pytest.mark.parametrize("form", ["text", "html"])
+def test_a_report_lists_the_first_misses_and_false_alarms_of_the_time_watched(form):
+    lines = [(number / 10, f"job-{number}", number % 2) for number in range(1, 10_001)]
+    run = store_lines(lines, [(3, "<b>7</b>")], is_by_id=True)
+
+    report = render(judged(run, "false_alarms==0", "false_alarms<1/h", "misses==0"), form)
+
+    assert "(id job-2), " in report
+    assert "job-3)" not in report
+    assert "job-9998" not in report
+    assert ("(id &lt;b&gt;7&lt;/b&gt;)" if form == "html" else "(id <b>7</b>)") in report
+    assert re.search(r"1 falsa alarma en 16,8\smin de observación", report)
+    assert "sin fallo" not in report
+    assert "la consulta a monitor.db" in report
 
 
 def test_a_report_counts_the_lines_that_lasts_joined(tmp_path):

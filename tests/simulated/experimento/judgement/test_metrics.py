@@ -12,10 +12,11 @@ from experimento.comparison.gains import list_gains
 from experimento.comparison.judged import judge_sides
 from experimento.comparison.page import render_page
 from experimento.comparison.sides import ComparedRun, RunComparison
-from experimento.comparison.statements import spell_requirement, state_figure
+from experimento.comparison.statements import state_figure
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.judgement.measures import measure_run
 from experimento.reports.formats import FORMATS
+from experimento.reports.requirements import spell_requirement
 from experimento.stats.metrics import Benefit, Metric, Source
 from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run, reconcile

@@ -25,10 +25,11 @@ from experimento.faults.outcome import FaultResult, find_longest_wait, list_shor
 from experimento.faults.runner import FaultRun
 from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, FaultScope
-from experimento.faults.verdict_text import describe_verdict, explain_requirement, pick_worst_exit
+from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.wording import explain_assumption
+from experimento.reports.requirements import explain_under_fault
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
@@ -376,4 +377,4 @@ def test_an_undecided_share_of_the_whole_load_warns_that_more_requests_dilute_th
 ):
     item = {"subject": "service", "verdict": verdict, "target": 0.95, "reason": "269 de 300 servidas"}
     summary = {"requirements": [item], "masked": {"good": served_in_fault, "total": 40}}
-    assert ("diluye el fallo" in explain_requirement(item, summary)) == is_advised
+    assert ("diluye el fallo" in explain_under_fault(item, summary)) == is_advised
