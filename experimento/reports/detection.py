@@ -37,7 +37,7 @@ from experimento.stats.metrics import Metric
 from experimento.stats.requirements import Requirement
 
 LISTED = 10  # incidents that a text report lists
-_MOST_ON_PAGE = 100  # misses that a page lists, and false alarms
+_MOST_ON_PAGE = 50  # misses that a page lists, and false alarms
 _MOST_IN_TEXT = 5
 _SOURCES = {
     "log": N_("el registro {name}"),
@@ -237,6 +237,7 @@ def _format_moments(events: Sequence[tuple[int, str | None]], most: int) -> Text
 
 
 def format_of_total(part: int, total: int) -> str:
+    """Return a text such as "2 of 20"."""
     return _("{n} de {total}", n=count(part), total=count(total))
 
 
