@@ -27,7 +27,7 @@ _STRING_OR_COMMENT = re.compile(
 _TOKEN = re.compile(r"[\[\]{}]|[\w.+-][\w.+\- \t]*+")  # a bracket, a dotted key or a bare value
 _LONG_NUMBER = re.compile(rf"[+-]?[0-9][\w.+-]{{{MAX_DIGITS}}}")
 _HEAD = re.compile(r"""\s*\[\[?\s*([\w.'"-]+)\s*\]\]?""")
-_KEY = re.compile(r"""\s*([\w.'"-]+)\s*=""")
+_KEY = re.compile(r"""\s*((?:[\w.-]|"[^"]*"|'[^']*')+)\s*=""")
 _REPEATED = re.compile("overwrite|twice|mutate|Duplicate")  # tomllib's messages for a duplicate key or table
 _LINE = re.compile(r"line (\d+)")
 _PASTED = re.compile("[\u00a0\u200b\u202f\u2018\u2019\u201c\u201d]")

@@ -1,7 +1,6 @@
 """`python -m experimento init`: inspect a running application and write a starter experiment file."""
 
 import os
-import re
 import socket
 import sys
 from collections.abc import Iterator, Sequence
@@ -50,10 +49,10 @@ from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
-from experimento.runs.records import NAME
 from experimento.supervision import windows
 from experimento.system.file import env_file
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
+from experimento.system.file.schema import derive_system_name
 from experimento.system.reading import read_system
 from experimento.system.suite import OWN, split_url_option
 from experimento.system.suite_address import is_own_suite
@@ -174,8 +173,7 @@ def command(
         raise click.UsageError(_("--vary necesita --curl, o un archivo de experimento que ya exista (--out)"))
     if not (url or curls or vary or task):
         raise click.UsageError(_("falta --curl o una URL, o --task"))
-    name = re.sub(r"[^\w.-]", "-", out.resolve().parent.name, flags=re.ASCII)
-    name = name if NAME.fullmatch(name) else "experiment"
+    name = derive_system_name(out)
     options = add_key_prefix(transport_options or {}, prefix)
     order = DiscoveryRequest((), out, name, wait, journals, broker or "", options, vary)
     if (url or curls or task) and not force:  # before any request is sent

@@ -22,7 +22,7 @@ from experimento.runs.models import FileEntry
 from experimento.system.file import env_file, expansion, shell
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.record import WrittenFile, record_file
-from experimento.system.file.schema import DEFAULT_BROKER, Experiment, UnloadedExperiment
+from experimento.system.file.schema import DEFAULT_BROKER, Experiment, UnloadedExperiment, derive_system_name
 from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.request_fields import list_fields, select_fields
@@ -188,13 +188,14 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None], *
     is_monitor_of_suite = "monitor" in file.data and file.data.keys() <= _KEYS_BESIDE_SUITE
     if is_monitor_of_suite:
         file.data = toml_reader.parse(toml_reader.read(SUITE_FILE), SUITE_FILE) | file.data
+    file.data.setdefault("name", derive_system_name(path))
     if isinstance(app := file.data.get("app"), dict):
         app.setdefault("broker", DEFAULT_BROKER)  # before expansion, because the default contains a variable
     if isinstance(name := file.expand("env_file"), str) and name:
         env_path = path.resolve().parent / name
         file.stored = env_file.read(env_path)
         file.lacks_env_file = not env_path.exists()
-    is_unloaded = bool(file.data.get("fault")) and "put" not in file.data
+    is_unloaded = "put" not in file.data and ("fault" in file.data or "monitor" in file.data)
     tables = file.load(UnloadedExperiment if is_unloaded else Experiment)
     if is_unloaded and needs_load:
         raise file.make_error([((), _("falta [put]; sin esa tabla, el archivo solo sirve para «faults» y «check»"))])

@@ -6,15 +6,18 @@ It is published as docs/schemas/experiment-1.json, including the class and field
 # ruff: noqa: RUF012 - pydantic copies the defaults
 
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
+from pathlib import Path
 from typing import Annotated, Any, Literal, get_args
 
 from pydantic import AfterValidator, ConfigDict, Field, ValidationInfo, field_validator, model_validator
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import EVERY_TIME, Fault
+from comun import run_names
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from comun.inputs.typed_file import Scalar, Table
@@ -534,7 +537,7 @@ class Require(Table):
 
 
 def _make_put_optional(schema: dict[str, Any]) -> None:
-    schema["required"].remove("put")
+    schema.pop("required", None)  # only `put`, and nothing in UnloadedExperiment
     schema["anyOf"] = [{"required": ["put"]}, {"required": ["fault", "monitor"]}]
 
 
@@ -544,7 +547,8 @@ class Experiment(Table):
     model_config = ConfigDict(json_schema_extra=_make_put_optional)
 
     version: Literal[1] = 1
-    name: str
+    name: str = ""
+    """The system's name in reports. Default: that of the file's folder."""
     hypothesis: str = ""
     """What the experiment is meant to show, in the author's words. The verdict speaks only of the requirements."""
     env_file: str = ""
@@ -639,6 +643,8 @@ class UnloadedExperiment(Experiment):
     def _iter_errors(self) -> Iterator[str]:
         if self.monitor is None:
             yield _("falta [put]; sin peticiones solo se puede juzgar un [monitor]")
+        if not self.fault:
+            yield _("falta [put], o un [[fault]] que el [monitor] deba detectar")
         for table in ("setup", "request", "hop", "witness"):
             if table in self.model_fields_set:
                 yield _("«{one}» necesita «{other}»", one=table, other="[put]")
@@ -646,6 +652,13 @@ class UnloadedExperiment(Experiment):
         for text in self.require.that if "that" in self.require.model_fields_set else ():
             if not requirements.parse_requirement(text).of_monitor:
                 yield _(NEEDS_REQUESTS, requirement=text)
+
+
+def derive_system_name(file: Path) -> str:
+    """Return a valid name from that of an experiment file's folder: `Taller-1-señal` for `.Taller 1 (señal)`."""
+    folder = unicodedata.normalize("NFC", file.resolve().parent.name)
+    name = re.sub(r"[^\w.-]+", "-", folder).strip(".-")
+    return name[: run_names.LONGEST] or "experiment"
 
 
 def derive_hop_name(task: str) -> str:

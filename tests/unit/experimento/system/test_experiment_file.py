@@ -12,7 +12,7 @@ from comun.installation import ROOT
 from experimento.runs.records import RequestOutcome
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.file.schema import Experiment, Request, derive_hop_name, derive_hop_names
-from experimento.system.reading import System, read_system
+from experimento.system.reading import System, parse_system, read_system
 from experimento.system.request.answers import Answer, read_answer
 from tests.support.monitored import monitor_at
 
@@ -24,6 +24,8 @@ LEAST = """name = "shop"
 url = "http://shop/orders/{id}"
 """
 WITNESS = "[[witness]]\nfile = 'a'\n"
+MONITOR = "[monitor]\nlog = 'alarms.log'\ndown = 'down'\n"
+UNLOADED = "[[fault]]\nname = 'own'\nlog = 'faults.log'\nline = 'errs'\n" + MONITOR
 ONE = "hace falta una de estas claves, y solo una: "
 
 
@@ -65,7 +67,18 @@ def test_the_published_schema_is_that_of_the_program() -> None:
         (LEAST + "[witnes]\nsql = 1\n", 5, "witnes: no se conoce; ¿será «witness»?"),
         (LEAST + "[load-test]\nrate = 1\n", 5, "load-test: no se conoce; ¿será «load»?"),
         (LEAST + "[[process]]\nname = 'a'\npid-file = 'a'\n", 7, "process.0.pid-file: no se conoce; ¿será «pid_file»?"),
-        ("[put]\nurl = 'http://shop/{id}'\n", 1, "name: falta"),
+        ("name = 'shop'\n", 1, "put: falta"),
+        (UNLOADED + "perod = 1\n", 8, "monitor.perod: no se conoce; ¿será «period»?"),
+        (UNLOADED + "'time out' = 1\n", 8, "monitor.time out: no se conoce; ¿será «timeout»?"),
+        (UNLOADED + "rate = 1\n", 8, "monitor.rate: no se conoce aquí; esa clave va en [load]"),
+        (UNLOADED + "[requires]\n", 8, "requires: no se conoce; ¿será «require»?"),
+        (UNLOADED.replace("line", "lines"), 4, "fault.0.lines: no se conoce; ¿será «line»?"),
+        (UNLOADED.replace("[[fault]]", "[[faults]]"), 1, "faults: no se conoce; ¿será «fault»?"),
+        (UNLOADED.replace("[[fault]]", "[fault]"), 1, "fault: cada tabla empieza con [[fault]]"),
+        (UNLOADED.replace("[monitor]", "[[monitor]]"), 5, "monitor: es una sola tabla, y empieza con [monitor]"),
+        ("hypotesis = 'a'\n" + MONITOR, 1, "hypotesis: no se conoce; ¿será «hypothesis»?"),
+        ("fault = 'a'\n" + MONITOR, 1, "fault: debe ser una lista"),
+        ("fault = []\n" + MONITOR, 0, "falta [put], o un [[fault]]"),
         ("version = 2\nnew = 1\n" + LEAST, 0, "tiene la versión 2 del formato, y esta suite lee hasta la 1"),
         ("version = 0\n" + LEAST, 1, "version: debe ser 1"),
         (LEAST + f"{WITNESS}[[witness]]\ntimes = 0\nfile = 'b'\n", 8, "witness.1.times: debe ser mayor que cero"),
@@ -97,6 +110,23 @@ def test_what_is_wrong_is_said_with_its_line_its_key_and_the_nearest_one(
 ) -> None:
     where = f"FILE, línea {line}" if line else "FILE"  # an error that spans several lines names none
     assert refusal(tmp_path, text).startswith(f"{where}: {said}")
+
+
+@pytest.mark.parametrize(
+    ("folder", "name"),
+    [
+        ("shop_v1.2", "shop_v1.2"),
+        ("Taller 1 (sen\u0303al)", "Taller-1-señal"),  # macOS spells `ñ` with two characters
+        (".hidden", "hidden"),
+        ("${HOME}", "HOME"),
+        ("ñ" * 100, "ñ" * 64),
+        ("¿?", "experiment"),
+        ("/", "experiment"),
+    ],
+)
+def test_the_name_defaults_to_the_folders(tmp_path: Path, folder: str, name: str) -> None:
+    system = parse_system(UNLOADED, tmp_path / folder / "experiment.toml", {}.get, needs_load=False)
+    assert system.tables.name == name
 
 
 def test_a_file_may_be_written_on_windows(tmp_path: Path) -> None:
