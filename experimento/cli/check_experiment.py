@@ -17,7 +17,7 @@ from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.http.client import REDIRECTS, Response, parse_url
 from comun.http.conditions import parse_json
 from comun.i18n.figures import count
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import N_, _, ngettext
 from comun.installation import accounting_install_command, shell_join
 from comun.store.role_errors import describe_errors
 from comun.text import clean
@@ -66,10 +66,11 @@ from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.workload.client import fetch_one_answer
-from experimento.workload.reachability import Unreachable, check_reachable
+from experimento.workload.reachability import check_reachable
 
 _MAX_QUOTED = 200  # characters of the response body to show
-_CONNECT_TIMEOUT = 5.0  # connection timeout in seconds
+_MOST_REFUSALS = 10  # a system whose own fault is a 4xx on every other request gives so many in a row once in 1,024
+_MAY_BE_OWN_FAULT = N_("Puede ser un fallo del propio sistema, así que esta petición no decide nada.")
 CheckResult = tuple[bool | None, str]  # (passed, message); None is a warning
 _MARKS = {True: ("✓", "green"), False: ("✕", "red"), None: ("!", "yellow")}
 
@@ -115,7 +116,7 @@ def check_experiment(file: Path, wait: float) -> Exit:
         echo(_("El archivo funciona."))
     if all_passed and faults:
         arguments = shell_join(*faults, "--experiment", str(file))
-        if any(table.line for table in system.tables.fault):
+        if system.tables.own_faults:
             echo(_("Para medir la detección:\npython -m experimento faults run {arguments}", arguments=arguments))
         else:
             echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
@@ -141,22 +142,22 @@ def _check_request(system: System, settings: Settings, wait: float) -> Iterator[
         yield _check_registered(system)
         yield from _check_fault_tables(system, settings)
         return
-    _wait_until_reachable(system, wait)
+    check_reachable(system, system.timeout, wait)
     for number, step in enumerate(system.tables.setup, 1):
         label = f"[[setup]] {number} ({step.method} {clean(urlsplit(step.url).path) or '/'})"
         yield True, _("{step}: captura {names}", step=label, names=", ".join(step.capture)) if step.capture else label
-    tail = JournalTail(system.journals)
-    record, response = fetch_one_answer(system)
-    published = tail.read()
-    yield from _check_redirect(system, response, is_accepted=record.outcome is RequestOutcome.ACCEPTED)
-    body = response.body
-    if record.outcome is not RequestOutcome.ACCEPTED or record.id is None:
-        yield from _explain_refusal(system, record, response)
+    record, response, published = _send_request(system)
+    results = list(_check_response(system, record, response))
+    has_failed = any(passed is False for passed, _message in results)
+    if has_failed and system.tables.own_faults and not _is_client_error(record):
+        yield from ((passed or None, message) for passed, message in results)
+        yield None, _(_MAY_BE_OWN_FAULT)
+        yield from _check_fault_tables(system, settings)
         return
-    for passed, message in _check_unconfirmed_response(system, response):
-        yield passed, message
-        if passed is False:
-            return
+    yield from results
+    if has_failed:
+        return
+    body = response.body
     if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
         yield True, _("[put] {asked}: aceptada", asked=system.asked)
     else:
@@ -173,6 +174,33 @@ def _check_request(system: System, settings: Settings, wait: float) -> Iterator[
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
     yield from _check_fault_tables(system, settings)
+
+
+def _send_request(system: System) -> tuple[Record, Answer, list[JournalEntry]]:
+    """Send a request; return its record, its response and what the journals recorded meanwhile.
+
+    A 404 may be the system's own fault or a mistake in the file. Only a mistake lasts, so the request is repeated.
+    """
+    for _attempt in range(_MOST_REFUSALS if system.tables.own_faults else 1):
+        tail = JournalTail(system.journals)
+        record, response = fetch_one_answer(system)
+        if not _is_client_error(record):
+            break
+    return record, response, tail.read()
+
+
+def _check_response(system: System, record: Record, response: Answer) -> Iterator[CheckResult]:
+    is_accepted = record.outcome is RequestOutcome.ACCEPTED
+    yield from _check_redirect(system, response, is_accepted=is_accepted)
+    if is_accepted and record.id is not None:
+        yield from _check_unconfirmed_response(system, response)
+    else:
+        yield from _explain_refusal(system, record, response)
+
+
+def _is_client_error(record: Record) -> bool:
+    is_4xx = HTTPStatus.BAD_REQUEST <= (record.code or 0) < HTTPStatus.INTERNAL_SERVER_ERROR
+    return is_4xx and record.outcome is not RequestOutcome.ACCEPTED
 
 
 def _explain_uncounted_response(pointer: str, why: NoValue, body: bytes) -> str:
@@ -211,7 +239,7 @@ def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
     from experimento.faults import detection, own_faults, target  # noqa: PLC0415 only a file with [monitor] needs them
 
     scope = target.FaultScope(settings, system.file, system)
-    own_names = [table.name for table in system.tables.fault if table.line]
+    own_names = [table.name for table in system.tables.own_faults]
     for name in own_names:
         try:
             yield from own_faults.check_logs(scope, scope.fault(name))
@@ -336,18 +364,6 @@ def _check_process(system: System, process: Process) -> Iterator[CheckResult]:
         plan_restart(instance, instance.read_environment())
 
 
-def _wait_until_reachable(system: System, wait: float) -> None:
-    """Wait up to `wait` seconds for the system to accept connections. Raises Unreachable."""
-    end = time.monotonic() + wait
-    while True:
-        try:
-            return check_reachable(system, _CONNECT_TIMEOUT)
-        except Unreachable:
-            if time.monotonic() >= end:
-                raise
-        time.sleep(0.2)
-
-
 def _follow_in_ledger(system: System, settings: Settings, record: Record, wait: float) -> Iterator[CheckResult]:
     """Follow a request to the suite's own call center through its ledger."""
     running_suite = running.find(settings)
@@ -409,6 +425,7 @@ def _follow_in_application(
     tasks = account.own_tasks
     request_tasks = {task_id: task for task_id, task in tasks.items() if find_request(task_id, tasks) == request}
     ending = account.endings[request]
+    on_loss = None if tables.own_faults else False  # to drop the work may be the system's own fault
     is_witnessed = bool(independent and tables.witness) and ending.fate.is_done
     if independent:
         yield True, _("[app] tareas sin el id de la petición: {tasks}. «diagnose --prove» las sigue, y «load» no",
@@ -416,16 +433,16 @@ def _follow_in_application(
     if tables.app is not None and not request_tasks and ending.cause is not Stage.QUEUED and not is_witnessed:
         configured = tables.app.journals
         journals = configured if isinstance(configured, str) else ", ".join(configured)
-        yield False, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
-                       id=name, instead=_hint_at_latest_request(account))  # fmt: skip
+        yield on_loss, _("[app] {journals}: ningún diario conoce «{id}»; {instead}", journals=journals,
+                         id=name, instead=_hint_at_latest_request(account))  # fmt: skip
     is_done = ending.fate in (Outcome.DONE, Outcome.STARTED_TWICE)
     for doubt in account.doubts:
         if doubt.source is Source.BROKER and (doubt.only is None or not is_done):
             yield False, f"[app] {doubt.reason}"
     task_names = list(dict.fromkeys(task.name for task in request_tasks.values()))
-    yield from _check_hops(system, task_names)
+    yield from _check_hops(system, task_names, on_loss=on_loss)
     yield from _check_witnesses(
-        evidence, name, request, request_tasks, is_doubted=ending.cause is Reason.WITNESS_DOUBTED
+        evidence, name, request, request_tasks, is_doubted=ending.cause is Reason.WITNESS_DOUBTED, on_loss=on_loss
     )
     times = collect_end_times(account, task_names).get(request)
     elapsed = format_duration(times[-1] - record.intended) if times else "—"
@@ -443,14 +460,26 @@ def _follow_in_application(
         yield True, message
     else:
         cause = describe_ending(ending, account.tasks.get(ending.task))
-        yield False, f"{format_outcome(ending.fate, 1)}: {cause}"
-        yield from ((False, line) for line in _explain_wait(system, account, record.intended / SECOND))
+        yield on_loss, f"{format_outcome(ending.fate, 1)}: {cause}"
+        yield from ((on_loss, line) for line in _explain_wait(system, account, record.intended / SECOND))
+        if tables.own_faults:
+            yield None, _(_MAY_BE_OWN_FAULT)
 
 
 def _check_witnesses(
-    evidence: ApplicationEvidence, name: str, request: str, tasks: Mapping[str, Task], *, is_doubted: bool
+    evidence: ApplicationEvidence,
+    name: str,
+    request: str,
+    tasks: Mapping[str, Task],
+    *,
+    is_doubted: bool,
+    on_loss: bool | None,
 ) -> Iterator[CheckResult]:
-    """Ask each witness about a request that the client knows as `name`, and the journals as `request`."""
+    """Ask each witness about a request that the client knows as `name`, and the journals as `request`.
+
+    `on_loss` is the result for a witness that can be read, and does not know the request.
+    """
+    unknown = _("no conoce «{id}»", id=name)
     problems = list(evidence.silent(name, tasks))
     other_ids = [request]
     if len(tasks) == 1:
@@ -461,26 +490,27 @@ def _check_witnesses(
         title, problem = problems[index]
         known_ids = [other for other, answers in other_problems.items() if answers[index] == (title, "")]
         label = f"[[witness]] {title}: "
+        passed = on_loss if problem.startswith(unknown) else False
         if not problem:
             by_alias = _("la conoce solo por el id de una de esas tareas, así que «load» no podrá confirmarla")
             yield True, label + (by_alias if own_problems.get(title) else _("la conoce"))
         elif known_ids:
             yield True, label + _("la conoce como «{id}»", id=known_ids[0])
         elif request in tasks and not sources.reads_states(table):
-            yield False, f"{label}{problem.removesuffix('.')}. {advise_on_task_ids()}"
-        elif is_doubted and problem == _("no conoce «{id}»", id=name):  # nothing else explains its silence
-            yield False, f"{label}{problem}. {advise_on_other_ids()}"
+            yield passed, f"{label}{problem.removesuffix('.')}. {advise_on_task_ids()}"
+        elif is_doubted and problem == unknown:  # nothing else explains its silence
+            yield passed, f"{label}{problem}. {advise_on_other_ids()}"
         else:
-            yield False, label + problem
+            yield passed, label + problem
 
 
-def _check_hops(system: System, task_names: Sequence[str]) -> Iterator[CheckResult]:
+def _check_hops(system: System, task_names: Sequence[str], *, on_loss: bool | None) -> Iterator[CheckResult]:
     for hop in system.tables.hop:
         if hop.task in task_names:
             yield True, f"[[hop]] {hop.task}"
         elif not hop.optional:
             yield (
-                False,
+                on_loss,
                 _(
                     "[[hop]] {task}: no se observó esta tarea; tareas observadas: {seen}",
                     task=hop.task,

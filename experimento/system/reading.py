@@ -18,6 +18,7 @@ from comun.inputs.variables import Lookup
 from comun.secrets import mask
 from comun.text import clean
 from experimento.account.structure import DeclaredTask
+from experimento.limits import REQUEST_TIMEOUT
 from experimento.runs.models import FileEntry
 from experimento.system.file import env_file, expansion, shell
 from experimento.system.file.http_tables import HttpRequest
@@ -98,6 +99,11 @@ class System:
     def has_load(self) -> bool:
         """Whether its file has a `[put]`."""
         return not isinstance(self.tables, UnloadedExperiment)
+
+    @property
+    def timeout(self) -> float:
+        """The seconds for which a request outside a load waits for its answer."""
+        return self.tables.load.timeout or REQUEST_TIMEOUT
 
     @property
     def checks_status_only(self) -> bool:

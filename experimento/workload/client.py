@@ -320,19 +320,22 @@ class LoadClient:
         )
 
 
-def send_one_request(system: System, timeout: float = 10.0) -> tuple[Record, bytes]:
-    """Send one request; return its record and the response body. Raises ConfigurationError for a bad address."""
+def send_one_request(system: System, timeout: float | None = None) -> tuple[Record, bytes]:
+    """Send one request; return its record and the response body. Raises ConfigurationError for a bad address.
+
+    `timeout` defaults to `[load] timeout`.
+    """
     record, answer = fetch_one_answer(system, timeout)
     return record, answer.body
 
 
 def fetch_one_answer(
-    system: System, timeout: float = 10.0, request_id: str = "", values: Mapping[str, str] = {}
+    system: System, timeout: float | None = None, request_id: str = "", values: Mapping[str, str] = {}
 ) -> tuple[Record, Answer]:
     """Like `send_one_request`, but return the whole response. With `values`, the request is already prepared."""
 
     async def ask() -> tuple[Record | None, Answer]:
-        async with LoadClient(system, timeout=timeout, lines=make_fifo_pool(), count=1) as client:
+        async with LoadClient(system, timeout=timeout or system.timeout, lines=make_fifo_pool(), count=1) as client:
             if values:
                 return await client.send(clock.now(), clock.now, lambda: False, request_id, values), client.latest
             return await client.attempt(clock.now(), clock.now, lambda: False), client.latest

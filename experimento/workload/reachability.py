@@ -19,14 +19,31 @@ from experimento.system.reading import System
 from experimento.system.suite_address import describe_stopped_api, is_local_url, is_own_suite
 
 _LONGEST_START = 20.0  # seconds
+_OWN_FAULT_WAIT = 10.0  # seconds for which a system's own fault may explain a refused connection or a failed login
 
 
 class Unreachable(SuiteError):
     """Raised when the system under test cannot be connected to."""
 
 
-def check_reachable(system: System, timeout: float) -> None:
-    """Open and close a connection, then run the set-up steps. Raises Unreachable or ConfigurationError."""
+def check_reachable(system: System, timeout: float, wait: float | None = None) -> None:
+    """Open and close a connection, then run the set-up steps. Raises Unreachable or ConfigurationError.
+
+    It tries again for `wait` seconds. By default it does so only for a system that makes its own faults.
+    """
+    if wait is None:
+        wait = _OWN_FAULT_WAIT if system.tables.own_faults else 0.0
+    end = time.monotonic() + wait
+    while True:
+        try:
+            return _connect_and_log_in(system, timeout)
+        except Unreachable:
+            if time.monotonic() >= end:
+                raise
+        time.sleep(0.2)
+
+
+def _connect_and_log_in(system: System, timeout: float) -> None:
     if system.is_suite:
         _wait_for_starting_roles(system.tables.put.url)
     _check_connection(system, timeout)

@@ -573,6 +573,11 @@ class Experiment(Table):
         return self
 
     @property
+    def own_faults(self) -> list[CommandFault]:
+        """The faults that the system makes itself. Any request may draw one of them."""
+        return [fault for fault in self.fault if not fault.inject]
+
+    @property
     def periodic_task(self) -> str:
         """The name of the task whose interval is `[put] every`, if the file tells it."""
         names = [self.put.task, self.request.id.task if self.request.id else "", *(hop.task for hop in self.hop)]
@@ -608,8 +613,8 @@ class Experiment(Table):
         faults = Counter(fault.name for fault in self.fault)
         if duplicate := next((name for name in faults if faults[name] > 1), None):
             yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
-        if self.monitor is None and any(fault.line for fault in self.fault):
-            yield _("«{one}» necesita «{other}»", one="fault.line", other="[monitor]")
+        if self.monitor is None and self.own_faults:
+            yield _("un [[fault]] sin «inject» es del propio sistema, y necesita un [monitor] que lo detecte")
         hops = Counter(hop.title for hop in self.hop)
         if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)
