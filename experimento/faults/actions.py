@@ -52,11 +52,12 @@ from experimento.processes.find import is_table_running
 from experimento.processes.waiting import wait_until
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
-from experimento.runs.records import RequestOutcome
+from experimento.runs.records import RECORDS, RequestOutcome
 from experimento.supervision import fault_events, fault_history, rollback
 from experimento.supervision.running import Running
 from experimento.system.reading import System
 from experimento.workload.client import send_one_request
+from experimento.workload.reachability import check_reachable
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
 
@@ -74,7 +75,8 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     """Wait up to QUIET seconds for the steady state, and return whether it was reached.
 
     For the suite: every process is ready, a check is answered and nothing is in flight. For another system: every
-    process in its experiment file is running and a request is accepted.
+    process in its experiment file is running and a request is accepted. A system that makes its own faults gets no
+    request, and only has to accept a connection before the method.
 
     Before the method, this raises SuiteError instead of returning False, which Chaos Toolkit would report as
     "completed". With `judge`, for documents without a `verdict` probe, the verdict must also be "met".
@@ -85,6 +87,8 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
     scope = FaultScope.of(configuration)
     if configuration is not None and not state.has_begun:  # its requests would disturb another experiment
         _take_lock(scope)
+        if scope.system and scope.system.tables.own_faults:
+            check_reachable(scope.system, scope.system.timeout)
     if scope.system:
         state.steady = wait_until(partial(_is_up, scope.system), QUIET)
     else:
@@ -139,9 +143,15 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
         return is_current and pointer.exists()
 
     def has_started() -> bool:
-        return has_run() and has_records(files.read_path(pointer))
+        if not has_run():
+            return False
+        folder = files.read_path(pointer)
+        if system and system.tables.own_faults:  # the first requests may stall until their timeout
+            return (folder / RECORDS).exists()
+        return has_records(folder)
 
     with state.step():
+        system = FaultScope.of(configuration).system
         if configuration is not None:  # a direct call would not learn that the load has failed
             wait_until(lambda: bool(state.failure) or has_run(), _LOAD_SETUP_TIMEOUT)
         if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
@@ -459,7 +469,9 @@ def _is_up(system: System) -> bool:
     """Return whether the system's processes are running and, if its file has a request, it accepts one."""
     if not all(is_table_running(system, process) for process in system.tables.process):
         return False
-    return not system.has_load or send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
+    if not system.has_load or system.tables.own_faults:  # a request may draw such a fault, and raise an alarm
+        return True
+    return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
 
 
 def _is_steady(suite: Running, settings: Settings) -> bool:

@@ -14,6 +14,7 @@ from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from experimento.cli import localized
 from experimento.cli.options.quantities import Count, Seconds
+from experimento.limits import REQUEST_TIMEOUT
 from experimento.runs.records import NAME_RULE, RUNS
 from experimento.workload.arrivals import LONGEST, LONGEST_PART, MOST_PER_USER, Window
 
@@ -57,7 +58,11 @@ url = localized.option(
     help=N_("URL de destino; por omisión, la de la suite que está en marcha en este equipo."),
 )
 timeout = localized.option(
-    "--timeout", type=Seconds(0.1, 300), default="10s", show_default=True, help=N_("Espera máxima de una petición.")
+    "--timeout",
+    type=Seconds(0.1, 300),
+    default=f"{REQUEST_TIMEOUT}s",
+    show_default=True,
+    help=N_("Espera máxima de una petición."),
 )
 settle = localized.option(
     "--settle",
