@@ -220,7 +220,7 @@ def make_command_fault(name: str, component: str, lasts: float, recovers: float,
 
 def make_own_fault(name: str, component: str, lasts: float) -> Fault:
     """Return the fault of a `[[fault]]` table without `inject`. Lines closer than `lasts` seconds are one fault."""
-    title = _("lo produce el propio sistema, y se lee en su registro")
+    title = _("lo produce y lo anota el propio sistema")
     return Fault(name, title, "own", {"component": component or name}, lasts)
 
 

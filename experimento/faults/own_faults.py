@@ -301,7 +301,7 @@ def check_logs(scope: FaultScope, fault: Fault) -> Iterator[tuple[bool | None, s
         elif log and (doubt := log.doubt_emptiness()):
             yield None, prefix + doubt
         elif matches := events.earlier_count + len(events.list_arrivals(by_id=True)):
-            yield True, prefix + _("se puede leer; líneas que coinciden: {n}", n=matches)
+            yield True, prefix + _("se puede leer; coincidencias: {n}", n=matches)
         elif events.had_said_up or events.has_said_up or not observer.last_text:
             yield True, prefix + _("se puede leer")
         else:

@@ -362,7 +362,8 @@ def _take_until_pair(events: Sequence[LogEvent]) -> Sequence[LogEvent]:
 
 def _estimate_chance_by_id(alarms: Sequence[LogEvent]) -> float:
     """A voter that blames every request names every wrong one too. Trust none if a third of its alarms are false."""
-    return float(3 * len(_select(alarms, Standing.ALONE)) >= len(alarms) > 0)
+    decided = len(alarms) - len(_select(alarms, Standing.UNSURE))
+    return float(3 * len(_select(alarms, Standing.ALONE)) >= decided > 0)
 
 
 def _estimate_chance_by_arrival(

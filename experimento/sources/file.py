@@ -23,6 +23,7 @@ _FINGERPRINT = 256  # bytes before the read position that must stay the same
 _MOST_OPEN = 4  # the file, and rotated ones to which a writer may still append
 _REWRITE_TIME = 250_000  # microseconds in which a file that starts anew may still be filled with old lines
 _REWRITE_LINES = 3  # so many at once may be old lines even if they come later
+_COPY_BLOCK = 4_096  # bytes of old lines in one reading, after which more may follow
 
 
 class LogFile:
@@ -149,7 +150,8 @@ class LogFile:
             new_entries = self._drop_known(entries, file.may_repeat_until)
             if len(new_entries) < len(entries):
                 gaps.append(self._make_gap(entries[0].earliest))
-            file.may_be_refilled = entries[-1] not in new_entries[-1:]  # the old lines have not ended yet
+            ends_with_old_line = entries[-1] not in new_entries[-1:]
+            file.may_be_refilled = ends_with_old_line and len(data) >= _COPY_BLOCK
             entries = new_entries
         self._known.extend(hash(entry.text) for entry in entries)
         if data and (line := file.lines.unfinished) and self._is_repeated(line, file):

@@ -35,7 +35,9 @@ def check_drawn_system(seed, monitor, folder):
     if system.buffers:
         assert detection == "inconclusive"
     if monitor == "sound" and (system.has_ids or not system.buffers):
-        assert (misses, false_alarms) == ("met", "met")
+        may_look_copied = system.is_emptied and system.has_earlier_run  # a new line has the text of an old one
+        assert misses == "met"
+        assert false_alarms == "met" or may_look_copied
         assert detection == "met" or system.buffers or slow
     if system.has_ids and not system.buffers:  # only the first second may be left out
         assert len(figures["repetitions"]) == pytest.approx(len(system.lags), abs=8)
