@@ -190,9 +190,7 @@ class _OpenFile:
 
     def __init__(self, path: Path, history: int | None) -> None:
         """Raises OSError."""
-        if not stat.S_ISREG(path.stat().st_mode):  # opening a pipe would block
-            raise OSError(0, _("no es un archivo normal"), str(path))
-        self._file = _open_shared(path)
+        self._file = open_regular_file(path)
         self._history = history
         self.starts_anew = False  # it takes the place of what was read, and has not been read itself
         self.replaced_after = 0  # the last reading before that
@@ -255,6 +253,13 @@ class _OpenFile:
 
     def close(self) -> None:
         self._file.close()
+
+
+def open_regular_file(path: Path) -> BinaryIO:
+    """Open a system's file, which it may still rename or delete. Raises OSError."""
+    if not stat.S_ISREG(path.stat().st_mode):  # opening a pipe would block
+        raise OSError(0, _("no es un archivo normal"), str(path))
+    return _open_shared(path)
 
 
 def _list_neighbours(path: Path) -> Iterator[os.stat_result]:
