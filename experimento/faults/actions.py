@@ -63,7 +63,7 @@ Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolki
 
 _VERDICT_EXITS = (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.BROKEN)  # exit codes of a load that ran
 _LOAD_SETUP_TIMEOUT = 120.0  # seconds for the load to import its libraries and create its run
-_LOAD_START_TIMEOUT = 30.0  # further seconds for its first record
+_LOAD_START_TIMEOUT = 90.0  # further seconds for its first record, of which its witnesses may take 60
 _RESTART_TIMEOUT = 60.0  # seconds for a killed process to run again between two repetitions
 _active: dict[str, Path] = {}  # the history folder of each fault that is injected and not yet undone
 _guards: dict[str, Guard] = {}  # of the active faults that act on a process
