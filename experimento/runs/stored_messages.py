@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from comun.i18n import figures
-from comun.i18n.language import AMOUNT, Message, _, joined, ngettext
+from comun.i18n.language import AMOUNT, N_, Message, _, joined, ngettext
 from experimento.runs.legacy_messages import translate_stored
 
 CODES = Path(__file__).with_name("message_codes.toml")
@@ -20,6 +20,7 @@ _FIGURES: dict[str, Callable[..., str]] = {
     "figure": figures.figure,
     "percent": figures.percent,
 }
+_STORED_ONLY = (N_("el testigo terminó con {code}: {why}"),)  # earlier runs have it, so the catalogue must keep it
 _JOINED = "joined"
 _CAUSES = ("why", "what")  # arguments that may hold any error's text
 _MAX_DIGITS = 20
