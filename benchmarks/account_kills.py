@@ -27,7 +27,7 @@ from comun.installation import ROOT
 from experimento.account.brokers import snapshot as broker
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.outcomes import Account, Outcome
-from experimento.account.witnesses.text import make_command_witness
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from tests.support.rabbitmq import rabbitmq
@@ -124,9 +124,7 @@ def run_with_kills(setup: str, *, orders: int, kills: int, seed: int) -> Result:
         _wait_until_still(shop.journal, url)
         journals = Journals((shop.journal,))
         witness = f"'{sys.executable}' '{SHOP}' shipped"
-        query = AccountQuery(
-            url, witness=make_command_witness(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted
-        )
+        query = AccountQuery(url, witness=CommandWitness(f"SHOP={shop.variables['SHOP']} {witness}"), accepted=accepted)
         account = wait_for_account(journals, query)
         shipped = Counter(shop.run("shipped").split())
         return Result(kills, account, dict(_find_disagreements(account, accepted, shipped, url)))

@@ -15,7 +15,7 @@ from comun.inputs.id_spelling import Spellings
 from experimento.account.accounting import build_account, confirm_losses
 from experimento.account.brokers.snapshot import find_misplaced_tasks, find_unconsumed_queues, read_snapshot
 from experimento.account.directory import RequestDirectory, find_spellings
-from experimento.account.effects import CombinedWitness, WitnessReader
+from experimento.account.effects import CombinedWitness
 from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import Account, BrokerSnapshot, Outcome
 from experimento.account.sampling import Answers, judge_by_sample
@@ -30,6 +30,7 @@ from experimento.journal.tasks import Stage, Task, find_request
 from experimento.journal.uncommitted import read_publications
 from experimento.journal.worker_records import Liveness, is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
+from experimento.sources.effects import WitnessReader
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
 _REPORT_POLLS = 5  # a worker looks for dead pool processes every 5 s, and may then wait `worker_lost_wait`, 10 s

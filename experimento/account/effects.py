@@ -16,29 +16,10 @@ from comun.i18n.language import _, get_text, joined
 from comun.inputs.id_spelling import Spellings, as_uuid, canonical
 from comun.text import clean
 from experimento.account.evidence import Doubt, Source
+from experimento.sources.effects import Effects, WitnessReader
 
-WitnessReader = Callable[[Collection[str]], Mapping[str, int]]
 _CONTROL_REQUESTS = 50  # control requests to query when a witness knows none of the requested ids
 _CLOCK_MARGIN = 60.0  # seconds by which the clocks of the application and of a witness may differ
-
-
-class Effects(dict[str, int]):
-    """A witness's answer: the number of effects by id, and the limits of that answer."""
-
-    def __init__(
-        self,
-        seen: Mapping[str, int] | None = None,
-        *,
-        doubt: str = "",
-        counts: bool = True,
-        complete_since: tuple[float, str] = (0.0, ""),
-    ) -> None:
-        super().__init__(seen or {})
-        self.doubt = doubt  # why the witness could not be read at all
-        self.counts = counts  # whether a second effect would show
-        self.complete_since = complete_since  # epoch seconds before which effects may have been deleted, and why
-        self.unanswered: dict[str, str] = {}  # id → why the witness gave no answer for it
-        self.hint = ""  # likely cause if the witness knows no request at all
 
 
 class _IdKind(Enum):
@@ -156,7 +137,8 @@ class CombinedWitness:
             unproved = [request for request in unproved if request in self.journaled]
         if unproved and (controls := self._choose_controls(unproved, requested_ids)):
             control_answer = self._group_by_request(read_effects(controls))
-            unproved = self._drop_vouched(unproved, filter(control_answer.get, controls))
+            known_controls = [name for name in controls if control_answer.get(name) or name in control_answer.earlier]
+            unproved = self._drop_vouched(unproved, known_controls)
         if unproved:
             reason = self._explain_silence(answer, unproved, known)
             answer.unanswered = dict.fromkeys(unproved, reason) | answer.unanswered
@@ -245,6 +227,7 @@ class CombinedWitness:
         limits = effects if isinstance(effects, Effects) else Effects()
         answer = Effects(doubt=limits.doubt, counts=limits.counts, complete_since=limits.complete_since)
         answer.hint = limits.hint
+        answer.earlier = set(map(self._resolve_request, limits.earlier))
         answer.unanswered = {self._resolve_request(name): reason for name, reason in limits.unanswered.items()}
         for name, times in effects.items():
             request = self._resolve_request(name)

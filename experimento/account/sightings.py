@@ -63,6 +63,10 @@ class Sightings:
         if has_ended:
             self._note_growth(start, ended, len(has_ended))
 
+    def retract_end(self, request: str) -> None:
+        """Take back a request's end, which was read from half of another request's line."""
+        self.pending[request] = self._ends.pop(request).earliest
+
     def bound_end(self, request: str, confirmed: int) -> EndBounds:
         """Return the bounds for a request whose work is known to have ended by the time `confirmed`."""
         bounds = self._ends.get(request) or EndBounds(self.pending[request], confirmed)

@@ -23,8 +23,8 @@ from experimento.account.effects import CombinedWitness
 from experimento.account.graph import TaskGraph, build_task_graph, render_mermaid
 from experimento.account.outcomes import Account
 from experimento.account.waiting import examine_queues
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.account.witnesses.result_backend import ResultBackends
-from experimento.account.witnesses.text import make_command_witness
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
@@ -150,7 +150,7 @@ def command(
     form: str,
 ) -> Exit:
     """Account for the application's requests and print the report."""
-    extra_witnesses = [("--witness", 1, make_command_witness(witness))] if witness else []
+    extra_witnesses = [("--witness", 1, CommandWitness(witness))] if witness else []
     if described:
         evidence = ApplicationEvidence(described, Settings.load(), extra=extra_witnesses)
         journals, query = evidence.question(None, wait)

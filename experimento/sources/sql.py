@@ -4,25 +4,35 @@ import os
 import re
 import threading
 import time
-from collections.abc import Callable, Iterator
+import uuid
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from urllib.request import url2pathname
 
-from comun.errors import ConfigurationError, StoreUnavailable
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.inputs.id_spelling import TEXT_FORMS, as_uuid, canonical, id_text, uuid_bytes
 from comun.installation import install_command
 from comun.text import clean
+from experimento.sources.effects import Effects, EffectSource
 
 Row = tuple[Any, ...]
+_Form = Callable[[str], str | bytes]  # spells a UUID
 _Result = TypeVar("_Result")
 
 TIMEOUT = 60.0  # seconds for one reading
 _ATTEMPTS = 6  # at a reading without locks
 _PAUSE = 0.005  # seconds between two of them
+_SETTLING = 2.0  # seconds without a write, after which a lock on an SQLite file is unlikely to stop one
+_BATCH_SIZE = 500  # ids per query: older SQLite builds allow 999 parameters
+_BARE_UUID = (32, 36)  # characters, without and with hyphens
+_FORMS: tuple[_Form, ...] = (*TEXT_FORMS, uuid_bytes)
 _SQLITE_HEADER = 100  # bytes, with a counter of the commits
 _SQLITE_STEPS = 1_000_000  # of a query, between two looks at the clock
 _IN_IDS = re.compile(r"\bIN\s*(?::ids\b|\(\s*:ids\s*\))", re.IGNORECASE)
@@ -53,14 +63,128 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
 
         return list(map(tuple, connection.execute(text(_IN_IDS.sub(" IS NOT NULL", query)))))
 
-    def read() -> list[Row]:
+    try:
+        if during_load:
+            return _read_consistently(database, folder, select)
+        return read_database(database, folder, select)
+    except MissingTable:
+        return []
+
+
+class IdQuery:
+    """A query in which `:ids` stands for the ids that are asked about, in any spelling."""
+
+    def __init__(self, database: str, query: str, folder: Path) -> None:
+        self._database = database
+        self._query = query
+        self._folder = folder
+        self._forms: list[_Form] | None = None  # the other spellings of a UUID in its rows; None until it has had one
+
+    def poll(self, ids: Collection[str]) -> list[Row]:
+        """Return the rows without locks, and only in the spellings that it has had. A commit may tear the reading."""
+        forms = _FORMS if self._forms is None else tuple(self._forms)
         try:
-            return read_database(database, folder, select, during_load=during_load)
+            return read_database(self._database, self._folder, partial(self._select, ids, forms), during_load=True)
         except MissingTable:
             return []
 
-    file = _find_sqlite_file(database, folder)
-    return _read_consistently(read, file) if during_load and file and not _has_wal(file) else read()
+    def read(self, ids: Collection[str]) -> list[Row]:
+        """Return the rows. Raises ConfigurationError or StoreUnavailable."""
+        select = partial(self._select, ids, _FORMS)
+        file = _find_sqlite_file(self._database, self._folder)
+        with suppress(OSError, SuiteError):
+            if file and time.time() - file.stat().st_mtime < _SETTLING:  # the workers still write their backlog
+                return _read_consistently(self._database, self._folder, select)
+        return read_database(self._database, self._folder, select)
+
+    def _select(self, ids: Collection[str], forms: Sequence[_Form], connection: Any) -> list[Row]:
+        import sqlalchemy  # noqa: PLC0415 a tenth of a second
+
+        statement = sqlalchemy.text(self._query)
+        if ":ids" not in self._query:
+            return list(map(tuple, connection.execute(statement)))
+        statement = statement.bindparams(sqlalchemy.bindparam("ids", expanding=True))
+
+        def select(values: Collection[Any]) -> list[Row]:
+            batches = split_into_batches(values)
+            return [tuple(row) for batch in batches for row in connection.execute(statement, {"ids": batch})]
+
+        def try_select(values: Collection[Any]) -> list[Row]:
+            """Select by a spelling that the column's type may reject. A lock or a lost connection is an error."""
+            try:
+                return select(set(values) - queried_ids)
+            except sqlalchemy.exc.DBAPIError as exc:
+                is_text = isinstance(next(iter(values)), str)
+                if exc.connection_invalidated or (is_text and isinstance(exc, sqlalchemy.exc.OperationalError)):
+                    raise
+                connection.rollback()
+                return []
+
+        # A UUID column accepts the 32- and 36-character forms, but not every prefix or bracket.
+        queried_ids = {name if len(name) in _BARE_UUID else canonical(name) for name in ids}
+        matches = select(queried_ids)
+        uuids = {plain for name in ids if (plain := as_uuid(name))}
+        is_uuid_column = any(isinstance(row[0], uuid.UUID) and str(row[0]) in uuids for row in matches)
+        used_forms = _add_other_spellings(matches, try_select, uuids, forms) if uuids and not is_uuid_column else []
+        if matches:
+            self._forms = list(dict.fromkeys([*(self._forms or ()), *used_forms]))
+        return matches
+
+
+class SqlWitness(EffectSource):
+    """The ids in a query's first column."""
+
+    def __init__(self, database: str, query: str, folder: Path) -> None:
+        self._query = IdQuery(database, query, folder)
+        self._list_rows = partial(list_rows, database, query, folder, during_load=True)
+        self.is_poll_exact = _find_sqlite_file(database, folder) is None
+
+    def __call__(self, ids: Collection[str]) -> Effects:
+        return _count_ids(self._query.read(ids))
+
+    def poll(self, ids: Collection[str]) -> Effects:
+        return _count_ids(self._query.poll(ids))
+
+    def read_earlier(self) -> Effects:
+        return _count_ids(self._list_rows())
+
+
+def _count_ids(rows: Sequence[Row]) -> Effects:
+    return Effects(Counter(id_text(row[0]) for row in rows if row[0] is not None))
+
+
+def _add_other_spellings(
+    matches: list[Row], select: Callable[[Collection[Any]], list[Row]], uuids: set[str], forms: Sequence[_Form]
+) -> list[_Form]:
+    """Add the rows that store these UUIDs in one of the `forms`, each once. Return the forms that found any."""
+    stored = {repr(_unwrap_memoryview(row[0])) for row in matches}
+    missing = uuids - {canonical(id_text(row[0])) for row in matches}
+
+    def add(values: Collection[Any]) -> bool:
+        new_rows = [row for row in select(values) if repr(_unwrap_memoryview(row[0])) not in stored]
+        stored.update(repr(_unwrap_memoryview(row[0])) for row in new_rows)
+        missing.difference_update(canonical(id_text(row[0])) for row in new_rows)
+        matches.extend(new_rows)
+        return bool(new_rows)
+
+    used_forms = []
+    for form in forms:
+        # Try each form on the ids without a row and on one batch of the others. If it matches, try it on the rest.
+        others = sorted(uuids - missing)
+        if add([form(name) for name in (*missing, *others[:_BATCH_SIZE])]):
+            add([form(name) for name in others[_BATCH_SIZE:]])
+            used_forms.append(form)
+    return used_forms
+
+
+def _unwrap_memoryview(value: object) -> object:
+    return bytes(value) if isinstance(value, memoryview) else value
+
+
+def split_into_batches(ids: Collection[Any]) -> list[list[Any]]:
+    """Split ids into lists that fit into one query."""
+    sorted_ids = sorted(ids)
+    return [sorted_ids[start : start + _BATCH_SIZE] for start in range(0, len(sorted_ids), _BATCH_SIZE)]
 
 
 def read_database(
@@ -152,15 +276,20 @@ def _has_wal(file: Path) -> bool:
     return os.path.exists(f"{os.path.realpath(file)}-wal")  # noqa: PTH110 - as above
 
 
-def _read_consistently(read: Callable[[], list[Row]], file: Path) -> list[Row]:
+def _read_consistently(database: str, folder: Path, select: Callable[[Any], list[Row]]) -> list[Row]:
     """Return a reading without locks that no commit tore: none overlapped it, or the next reading confirms it."""
+    file = _find_sqlite_file(database, folder)
+    if file is None or _has_wal(file):
+        return read_database(database, folder, select, during_load=True)
     previous = None
     failure: Exception = StoreUnavailable(_("la base de datos cambió durante cada lectura"))
     for _attempt in range(_ATTEMPTS):
         version = _read_version(file)
         try:
-            rows = read()
+            rows = read_database(database, folder, select, during_load=True)
         except ConfigurationError as exc:  # half of a commit looks like a damaged file
+            if version and version == _read_version(file):
+                raise
             failure = exc
         else:
             if rows == previous or (version and version == _read_version(file)):

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -15,7 +16,8 @@ from comun.inputs.id_spelling import other_spellings
 from comun.reasons import describe_error
 from comun.text import clean
 from experimento.account.evidence import TaskState
-from experimento.account.witnesses.databases import connect_redis, connect_sql, split_into_batches
+from experimento.sources.redis import connect_redis
+from experimento.sources.sql import read_database, split_into_batches
 
 KEY = "celery-task-meta-{id}"
 TABLES = ("celery_taskmeta", "django_celery_results_taskresult")
@@ -126,29 +128,28 @@ def make_folder_reader(folder: Path) -> BackendReader:
     return read
 
 
-def make_database_reader(database: str, table: str = "") -> BackendReader:
+def make_database_reader(database: str, folder: Path, table: str = "", *, during_load: bool = False) -> BackendReader:
     """Read a database backend from `table`, by default from the Celery or django-celery-results table."""
 
-    def read(ids: Collection[str]) -> Mapping[str, StoredResult]:
+    def read(ids: Collection[str], connection: Any) -> Mapping[str, StoredResult]:
         import sqlalchemy as sql  # noqa: PLC0415 a tenth of a second
 
         schema, _dot, table_name = table.rpartition(".")
         names = (table_name,) if table_name else TABLES
-        with connect_sql(database) as connection:
-            present = [name for name in names if sql.inspect(connection).has_table(name, schema or None)]
-            if not present:
-                raise ConfigurationError(
-                    _("la base de datos de resultados no tiene la tabla {names}", names=clean(", ".join(names)))
-                )
-            results = {}
-            for name in present:
-                rows = sql.table(name, sql.column("task_id"), sql.column("status"), schema=schema or None)
-                for batch in split_into_batches(ids):
-                    for task_id, status in connection.execute(sql.select(rows).where(rows.c.task_id.in_(batch))):
-                        results[task_id] = StoredResult(_STATES.get(status, TaskState.UNFINISHED))
-            return results
+        present = [name for name in names if sql.inspect(connection).has_table(name, schema or None)]
+        if not present:
+            raise ConfigurationError(
+                _("la base de datos de resultados no tiene la tabla {names}", names=clean(", ".join(names)))
+            )
+        results = {}
+        for name in present:
+            rows = sql.table(name, sql.column("task_id"), sql.column("status"), schema=schema or None)
+            for batch in split_into_batches(ids):
+                for task_id, status in connection.execute(sql.select(rows).where(rows.c.task_id.in_(batch))):
+                    results[task_id] = StoredResult(_STATES.get(status, TaskState.UNFINISHED))
+        return results
 
-    return read
+    return lambda ids: read_database(database, folder, partial(read, ids), during_load=during_load)
 
 
 def _parse_result(raw: bytes | str) -> StoredResult:

@@ -20,7 +20,7 @@ from comun.messages import Status
 from comun.reasons import describe_error
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.directory import resolve_requests
-from experimento.account.effects import CombinedWitness, Effects, WitnessReader, accept_aliases
+from experimento.account.effects import CombinedWitness, accept_aliases
 from experimento.account.evidence import Source, TaskState
 from experimento.account.graph import build_task_graph
 from experimento.account.outcomes import Account, Outcome, store_counts
@@ -39,6 +39,7 @@ from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
 from experimento.runs.records import Record, UnreadableRun
 from experimento.runs.trails import Trail
+from experimento.sources.effects import Effects, WitnessReader
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system.containers import list_containers
 from experimento.system.evidence import sources
@@ -66,7 +67,7 @@ class ApplicationEvidence:
     counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
     aliases: Mapping[str, str] = field(default_factory=dict)  # the id of an independent task → its request
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like those that are asked about
-    watch: WitnessWatch | None = None  # it has read the witnesses during the load
+    watch: WitnessWatch | None = None  # it has read the witnesses since before the load
 
     def told(self) -> dict[str, Any]:
         """Return the `run.json` fields that describe the system."""
@@ -102,6 +103,7 @@ class ApplicationEvidence:
 
     def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
         deadline = time.monotonic() + longest
+        timer = self.watch if self.watch and self.watch.is_timed else None
         with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
 
             def show_pending(pending: int) -> None:
@@ -110,9 +112,9 @@ class ApplicationEvidence:
             def show_progress(account: Account) -> None:
                 show_pending(len(account.of(Outcome.UNDER_WAY)))
 
-            if self.watch:
+            if timer:
                 wait = 0.0 if has_journals(self.system) else longest
-                self.watch.wait_for_work(wait, show_pending, lambda: interrupt.asked)
+                timer.wait_for_work(wait, show_pending, lambda: interrupt.asked)
             names = self.known_as(ids, max(0.0, deadline - time.monotonic()), lambda: interrupt.asked)
             wait = max(0.0, deadline - time.monotonic())
             account = self.account(names.values(), wait, waiting=show_progress, is_stopped=lambda: interrupt.asked)
@@ -123,7 +125,7 @@ class ApplicationEvidence:
             [hop.name for hop in build_task_graph(account).hops]
         )
         times = collect_end_times(account, list(tasks))
-        watch = None if times else self.watch  # journals that appeared during the load are more precise
+        watch = None if times else timer  # journals that appeared during the load are more precise
         hops = list(tasks.values()) if times or (self.system.tables.app and not watch) else []
         request_trails = {
             request_id: _build_trail(account, account.request(name), times, len(hops))
@@ -201,10 +203,10 @@ class ApplicationEvidence:
         Polls for up to `wait` seconds, because a task may write the mapping row later.
         """
         names: dict[str, str] = {}
-        query = self.system.tables.request.known_as
+        translate = sources.make_id_translator(self.system)
         deadline = time.monotonic() + wait
-        while query and (missing := set(ids) - names.keys()):
-            names |= sources.query_known_ids(self.system, missing)
+        while missing := set(ids) - names.keys():
+            names |= translate(missing)
             if missing <= names.keys() or time.monotonic() >= deadline or is_stopped():
                 break
             time.sleep(_POLL_INTERVAL)
@@ -241,7 +243,7 @@ class ApplicationEvidence:
         session = self.system.session if witness.kind == "url" else None
         reader = sources.make_effects_reader(witness, self.system.folder, session)
         if self.watch:
-            reader = self.watch.add_memory(witness, reader)
+            reader = self.watch.count_new_effects(witness, reader)
         return accept_aliases(reader, witness.times, self.aliases) if self.aliases else reader
 
     def _build_witnesses(self) -> tuple[CombinedWitness | None, ResultBackends | None]:

@@ -36,17 +36,18 @@ class EvidenceSource(Protocol):
 def make_witness_watch(
     system: System, requirements: Sequence[Requirement], now: Callable[[], int]
 ) -> "WitnessWatch | None":
-    """Return a watch for a load whose work has a time limit that only witnesses can check; otherwise None."""
+    """Return a watch if the system has witnesses. It times the work if that has a limit that only they can check."""
     require = system.tables.require
     limits = [wanted.value for wanted in requirements if wanted.subject == END_TO_END]
     if "deadline" in require.model_fields_set:
         limits.append(require.deadline * 1e6)
     limits = limits or [wanted.value for wanted in requirements if wanted.of_outage]
-    if not (limits and system.tables.witness) or system.is_suite:
+    if not system.tables.witness or system.is_suite:
         return None
     from experimento.system.evidence.witness_watch import WitnessWatch, has_journals  # noqa: PLC0415 slow to import
 
-    return None if has_journals(system) else WitnessWatch(system, round(max(limits)), now)
+    is_timed = bool(limits) and not has_journals(system)
+    return WitnessWatch(system, round(max(limits)) if is_timed else None, now)
 
 
 def make_evidence(system: System, settings: Settings, watch: "WitnessWatch | None" = None) -> EvidenceSource:

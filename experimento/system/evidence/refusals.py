@@ -14,10 +14,11 @@ from comun.inputs.id_spelling import canonical
 from comun.text import clean
 from experimento.account.collect import AccountQuery
 from experimento.account.directory import resolve_requests
-from experimento.account.effects import CombinedWitness, Effects
+from experimento.account.effects import CombinedWitness
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Task, find_request
 from experimento.runs.records import GATEWAY_ERRORS, Record, RequestOutcome
+from experimento.sources.effects import Effects
 from experimento.system.file.schema import Request
 from experimento.system.request.answers import is_accepting
 

@@ -1,22 +1,22 @@
 """Build the witnesses that an experiment file describes."""
 
-import os
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
 from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError
 from comun.http.conditions import json_matches
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical, id_text
-from experimento.account.effects import WitnessReader
 from experimento.account.witnesses import result_backend
-from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness, query_rows
-from experimento.account.witnesses.text import make_command_witness, make_file_witness
-from experimento.account.witnesses.url import CONCURRENCY, TIMEOUT, make_url_witness
+from experimento.account.witnesses.lines import CommandWitness, FileWitness
+from experimento.sources.effects import Effects, WitnessReader
+from experimento.sources.redis import RedisWitness
+from experimento.sources.sql import IdQuery, SqlWitness
+from experimento.sources.url import CONCURRENCY, TIMEOUT, make_url_witness
 from experimento.system.file.http_tables import HttpRequest
 from experimento.system.file.schema import Witness
 from experimento.system.reading import System
@@ -30,14 +30,16 @@ def reads_states(witness: Witness) -> bool:
     return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
 
 
-def make_backend_reader(witness: Witness, folder: Path) -> result_backend.BackendReader:
+def make_backend_reader(witness: Witness, folder: Path, *, during_load: bool = False) -> result_backend.BackendReader:
     """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
     url = witness.result_backend or witness.redis
     address = BrokerAddress(url, witness.transport_options, witness.ssl).within(folder)
     if address.is_redis:
         return result_backend.make_redis_reader(address, witness.key)
     if url.startswith(("db+", "database+")):
-        return result_backend.make_database_reader(resolve_database_url(url.partition("+")[2], folder), witness.table)
+        return result_backend.make_database_reader(
+            url.partition("+")[2], folder, witness.table, during_load=during_load
+        )
     if url.startswith("file://"):
         return result_backend.make_folder_reader(
             folder / unquote(url.removeprefix("file://").removeprefix("localhost"))
@@ -57,12 +59,12 @@ def make_effects_reader(witness: Witness, folder: Path, session: "Session | None
 
 def _make_redis_reader(witness: Witness, folder: Path, _session: "Session | None") -> WitnessReader:
     address = BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder)
-    return make_redis_witness(address, witness.key)
+    return RedisWitness(address, witness.key)
 
 
 def make_url_reader(
     witness: Witness, _folder: Path, session: "Session | None", *, respells: bool = True
-) -> WitnessReader:
+) -> Callable[[Collection[str]], Effects]:
     from experimento.system.request.session import Session  # noqa: PLC0415 only this witness needs aiohttp
 
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
@@ -78,43 +80,31 @@ def _refuse_ledger(*_arguments: object) -> WitnessReader:
 
 # One row for each of `WITNESS_KINDS` but `result_backend`, which holds states and no effects.
 EFFECT_READERS: Mapping[str, Callable[[Witness, Path, "Session | None"], WitnessReader]] = {
-    "command": lambda witness, folder, _session: make_command_witness(witness.command, folder),
-    "file": lambda witness, folder, _session: make_file_witness(folder / witness.file, witness.line),
-    "sql": lambda witness, folder, _session: make_sql_witness(
-        resolve_database_url(witness.database, folder), witness.sql
-    ),
+    "command": lambda witness, folder, _session: CommandWitness(witness.command, folder),
+    "file": lambda witness, folder, _session: FileWitness(folder / witness.file, witness.line),
+    "sql": lambda witness, folder, _session: SqlWitness(witness.database, witness.sql, folder),
     "redis": _make_redis_reader,
     "url": make_url_reader,
     "ledger": _refuse_ledger,
 }
 
 
-def query_known_ids(system: System, ids: Collection[str]) -> dict[str, str]:
-    """Return the id that journals and witnesses use for each response id that `[request.known_as]` has by now."""
-    query = system.tables.request.known_as
-    if not (query and ids):
-        return {}
-    pairs = query_rows(resolve_database_url(query.database, system.folder), query.sql, ids)
-    if any(len(pair) != 2 for pair in pairs):
-        raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
-    journal_ids = {
-        canonical(id_text(response_id)): id_text(journal_id)
-        for response_id, journal_id in pairs
-        if journal_id not in (None, "")
-    }
-    return {request: journal_ids[key] for request in ids if (key := canonical(request)) in journal_ids}
+def make_id_translator(system: System, *, during_load: bool = False) -> Callable[[Collection[str]], dict[str, str]]:
+    """Return a function that maps each response id that `[request.known_as]` has by then to the application's id."""
+    table = system.tables.request.known_as
+    if table is None:
+        return lambda ids: {request: request for request in ids}
+    query = IdQuery(table.database, table.sql, system.folder)
 
+    def translate(ids: Collection[str]) -> dict[str, str]:
+        pairs = (query.poll if during_load else query.read)(ids) if ids else []
+        if any(len(pair) != 2 for pair in pairs):
+            raise ConfigurationError(_("la consulta de [request.known_as] debe devolver dos columnas"))
+        journal_ids = {
+            canonical(id_text(response_id)): id_text(journal_id)
+            for response_id, journal_id in pairs
+            if journal_id not in (None, "")
+        }
+        return {request: journal_ids[key] for request in ids if (key := canonical(request)) in journal_ids}
 
-def resolve_database_url(address: str, folder: Path) -> str:
-    """Return a database URL. An SQLite path is resolved against `folder` and opened read-only.
-
-    Raises ConfigurationError if that file is missing.
-    """
-    kind, _slashes, path = address.partition(":///")
-    if not kind.startswith("sqlite") or not path or path.startswith("file:"):
-        return address
-    path, _mark, options = path.partition("?")
-    if not os.path.exists(folder / path):  # noqa: PTH110 - Path.exists raises for a name that is too long
-        raise ConfigurationError(_("la base de datos del testigo no existe: {path}", path=folder / path))
-    file = quote(quote(str(folder / path)))  # decoded twice: by SQLAlchemy, then by SQLite
-    return f"{kind}:///file:{file}?mode=ro&uri=true&{options}"
+    return translate

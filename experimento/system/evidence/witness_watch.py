@@ -1,36 +1,44 @@
-"""Read a system's witnesses during a load, each in its own thread, to time the work that they show."""
+"""Read a system's witnesses before a load and during it, each in its own thread, to count and time the new work."""
 
+import re
 import threading
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import suppress
-from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
-from experimento.account.effects import Effects, WitnessReader
 from experimento.account.evidence import TaskState
 from experimento.account.sightings import PacedSightings, Sightings
+from experimento.account.tally import FileTally, Tally
+from experimento.account.witnesses.lines import FileWitness
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.reader import Journals
+from experimento.output.terminal import echo
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.trails import EndBounds
+from experimento.sources.command import TIMEOUT
+from experimento.sources.effects import Effects, EffectSource, WitnessReader
+from experimento.sources.lines import SlowPattern
 from experimento.system.evidence import sources
 from experimento.system.file.schema import Witness
 from experimento.system.reading import System
 
 if TYPE_CHECKING:
-    from experimento.system.request.session import Session
+    pass
 
 _PAUSE = 0.05  # seconds between two readings, at least
-_CPU_PAUSE = 4  # times a reading's CPU time, so that a large file does not slow the load in this process
+_CPU_PAUSE = 4  # times a reading's CPU time, so that a long list does not slow the load in this process
 _LONGEST_REST = 1.0  # seconds; a slow source rests for as long as it took, up to this
-_PATIENCE = 5.0  # seconds to wait for a reading before the load, and for one that is under way at the end
+_QUIET_WAIT = 2.0  # seconds before the load, after which the user learns what it waits for
+_EARLIER_TIMEOUT = TIMEOUT + 1  # seconds; a source that has its own limit names the cause first
+_PATIENCE = 5.0  # seconds to wait for a reading that is under way at the end
 _TEXT_KINDS = ("file", "command")
+_SERIAL_NUMBER = re.compile(r"(?P<prefix>\D*)(?P<number>\d{1,12})")
+_STEPS_AHEAD = (2, 8, 32, 128, 512)  # from the first id of a run, to the ids that a URL is asked about in advance
 
 
 def has_journals(system: System) -> bool:
@@ -41,27 +49,75 @@ def has_journals(system: System) -> bool:
         return True
 
 
-class WitnessPoller:
-    """Read one witness again and again. Only its thread touches `sightings` until it has stopped."""
+class _StoredResults(EffectSource):
+    """A result backend, in which a task that has ended in any way stands for the work."""
 
-    def __init__(self, system: System, witness: Witness, limit: int, now: Callable[[], int]) -> None:
+    def __init__(self, system: System, witness: Witness) -> None:
+        self._system = system
+        self._witness = witness
+
+    def __call__(self, ids: Collection[str]) -> Effects:
+        reader = sources.make_backend_reader(self._witness, self._system.folder, during_load=True)
+        states = ResultBackends([(self._witness.title, reader)])(ids, with_children=True)
+        return Effects({name: self._witness.times for name in states if states[name] is not TaskState.UNFINISHED})
+
+
+class _UrlDuringLoad(EffectSource):
+    """A URL witness that uses the load's credentials without its steps. A second login might cancel its session."""
+
+    def __init__(self, system: System, witness: Witness, is_load_over: Callable[[], bool]) -> None:
+        self._system = system
+        self._witness = witness
+        self._is_load_over = is_load_over
+
+    def __call__(self, ids: Collection[str]) -> Effects:
+        from experimento.system.request.session import Session  # noqa: PLC0415 only a URL needs aiohttp
+
+        session = Session(self._system.tables.setup if self._is_load_over() else (), self._system.folder)
+        if credentials := self._system.session.credentials:  # the load may have logged in again
+            session.credentials = replace(credentials)
+        return sources.make_url_reader(self._witness, self._system.folder, session, respells=False)(ids)
+
+
+class WitnessPoller:
+    """Read one witness before the load, and then again and again if it is a file or the work is timed.
+
+    Only its thread touches `sightings` until it has stopped.
+    """
+
+    def __init__(self, system: System, witness: Witness, limit: int | None, now: Callable[[], int]) -> None:
         self.witness = witness
-        self.sightings = PacedSightings(limit) if witness.kind == "url" else Sightings()
+        self.sightings = PacedSightings(limit) if limit and witness.kind == "url" else Sightings()
         self.arrivals = deque[tuple[str, int]]()  # id and intended time; append and popleft are thread-safe
         self.is_ready = threading.Event()  # the reading before the load has ended
         self.is_load_over = False
-        self.has_answered = False
+        self.refusal: SlowPattern | None = None
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self._poll, daemon=True)
-        self._system = system
+        self._is_timed = limit is not None
         self._now = now
+        self._has_answered: bool | None = None  # None until it has been asked
+        self._translate = sources.make_id_translator(system, during_load=True)
         self._names: dict[str, str] = {}  # request → its id in the witness, by `known_as`
-        self._earlier = Counter[str]()  # effects from before the load, by canonical id
-        self._confirmed = set[str]()  # canonical ids
+        self._confirmed = set[str]()  # the ids in the witness whose work has ended
+        self._on_last_line: str | None = None  # the request that has ended only if an unfinished line stays as it is
+        self._source = self._make_source(system)
+        if isinstance(self._source, FileWitness):
+            self.tally: Tally = FileTally(self._source, witness.times, now)
+        else:
+            self.tally = Tally(self._source, witness.times)
+
+        request = system.tables.request
+        self._has_other_ids = request.known_as is not None
+        are_ids_ours = request.id is None and not self._has_other_ids
+        self._should_ask_ahead = witness.kind == "url" and not (are_ids_ours or self._has_other_ids)
+        self._confirmed_ahead: dict[str, int] = {}  # id → when the URL confirmed it
+        if are_ids_ours or witness.kind == "url" or sources.reads_states(witness):
+            self.tally.skip_earlier()
 
     def count_pending(self) -> int:
         """Count the requests that are worth waiting for. A witness that never answered has a wrong address."""
-        is_working = self.has_answered and self.thread.is_alive()
+        is_working = self._has_answered is not False and self.thread.is_alive()
         return len(self.arrivals) + len(self.sightings.pending) if is_working else 0
 
     def take_arrivals(self) -> None:
@@ -69,122 +125,138 @@ class WitnessPoller:
             self.sightings.add_request(*self.arrivals[0])
             self.arrivals.popleft()  # only now, so that `count_pending` never misses it
 
-    def add_memory(self, read_effects: WitnessReader) -> WitnessReader:
-        """Return a reader that also knows what the polls saw. A log may have been emptied, or hold earlier runs."""
+    def count_new_effects(
+        self, read_effects: WitnessReader, ids: Collection[str], intended: Mapping[str, int]
+    ) -> Effects:
+        """Return the effects of this run, after its load. `intended` has the time of each request."""
+        if self.refusal:
+            raise self.refusal
+        if any(intended.get(name, 0) > time for name, time in self._confirmed_ahead.items()):
+            return Effects(doubt=_("confirmó ids antes de que se pidieran, y no se sabe qué es nuevo"), counts=False)
 
-        def read_with_memory(ids: Collection[str]) -> Mapping[str, int]:
-            unseen = [name for name in ids if canonical(name) not in self._confirmed]
-            try:
-                effects = self._drop_earlier(read_effects(unseen if self.witness.kind == "url" else ids))
-            except SuiteError:
-                if unseen or not ids:
-                    raise
-                effects = Effects(counts=False)
-            for name in self._confirmed:
-                effects[name] = max(effects.get(name, 0), self.witness.times)
-            for name in unseen:
-                if self._earlier[canonical(name)]:
-                    effects.unanswered[name] = _("ya tenía ese id antes de la carga")
-            if self.sightings.may_be_buffered and self.witness.kind in _TEXT_KINDS:
-                effects.doubt = effects.doubt or _("lo que falta puede haberse quedado en un búfer")
-            if self.sightings.is_catching_up:
-                effects.doubt = effects.doubt or _("seguía creciendo al acabar la espera; aumente --settle")
+        def read_unconfirmed(ids: Collection[str]) -> Mapping[str, int]:
+            """Spare a URL the questions that it has answered."""
+            effects = read_effects([name for name in ids if name not in self._confirmed])
+            assert isinstance(effects, Effects)  # noqa: S101 narrows the type
+            effects.update(dict.fromkeys(self._confirmed.intersection(ids), self.witness.times))
             return effects
 
-        return read_with_memory
+        names = self._names if self._has_other_ids else {request: request for request in intended}
+        times = {canonical(name): intended[request] for request, name in names.items()}
+        effects = self.tally.count(read_unconfirmed if self.witness.kind == "url" else read_effects, ids, times)
+        if self.sightings.may_be_buffered and self.witness.kind in _TEXT_KINDS:
+            effects.doubt = effects.doubt or _("lo que falta puede haberse quedado en un búfer")
+        if self.sightings.is_catching_up:
+            effects.doubt = effects.doubt or _("seguía creciendo al acabar la espera; aumente --settle")
+        return effects
+
+    def _make_source(self, system: System) -> EffectSource:
+        if sources.reads_states(self.witness):
+            return _StoredResults(system, self.witness)
+        if self.witness.kind == "url":
+            return _UrlDuringLoad(system, self.witness, lambda: self.is_load_over)
+        source = sources.make_effects_reader(self.witness, system.folder)
+        assert isinstance(source, EffectSource)  # noqa: S101 narrows the type
+        return source
 
     def _poll(self) -> None:
-        with suppress(SuiteError, OSError):
-            earlier = self._read_witness(())
-            self.has_answered = True
-            if not self.is_ready.is_set():  # otherwise the load has begun, and these may be its own effects
-                self._earlier = Counter(self._drop_earlier(earlier))
-        self.is_ready.set()
-        pause = _PAUSE
+        pause = 0.0
         while not self.stopping.wait(pause):
             cpu_before = time.thread_time()
-            self.take_arrivals()
             start = self._now()
-            if requests := self.sightings.choose_requests(start, is_load_over=self.is_load_over):
-                with suppress(SuiteError, OSError):  # a failed reading shows nothing, and only widens the bounds
-                    has_ended = self._check_requests(requests)
-                    self.sightings.add_reading(start, self._now(), has_ended)
-                    self.has_answered = True
+            try:
+                self._read_witness()
+            except SlowPattern as exc:
+                self.refusal = exc
+                return
+            except (SuiteError, OSError):  # a failed reading shows nothing, and only widens the bounds
+                self._has_answered = bool(self._has_answered)
+            finally:
+                is_first = not self.is_ready.is_set()
+                self.is_ready.set()
             rest = 0.0 if self.witness.kind == "url" else min(_LONGEST_REST, (self._now() - start) / 1e6)
-            pause = max(_PAUSE, rest, _CPU_PAUSE * (time.thread_time() - cpu_before))
+            pause = _PAUSE if is_first else max(_PAUSE, rest, _CPU_PAUSE * (time.thread_time() - cpu_before))
+
+    def _read_witness(self) -> None:
+        if not self.tally.knows_earlier:  # if this fails before the load, the first reading that succeeds stands for it
+            self.tally.read_earlier()
+            self._has_answered = True
+            return
+        self.take_arrivals()
+        if self._should_ask_ahead and self.sightings.intended:
+            self._should_ask_ahead = False
+            self._ask_ahead(next(reversed(self.sightings.intended)))
+        start = self._now()
+        requests = self.sightings.choose_requests(start, is_load_over=self.is_load_over) if self._is_timed else []
+        if requests or self._on_last_line:
+            has_ended = self._check_requests(requests)
+            self.sightings.add_reading(start, self._now(), has_ended)
+            self._has_answered = True
+        elif self.witness.kind == "file":  # it may be rotated before the end
+            self.tally.poll(())
+
+    def _ask_ahead(self, request: str) -> None:
+        """Ask a URL, which cannot list its earlier effects, about serial numbers that the run has yet to get."""
+        if match := _SERIAL_NUMBER.fullmatch(request):
+            numbers = (str(int(match["number"]) + step).zfill(len(match["number"])) for step in _STEPS_AHEAD)
+            effects = self._source([match["prefix"] + number for number in numbers])
+            self._confirmed_ahead = {name: self._now() for name, times in effects.items() if times}
 
     def _check_requests(self, requests: Sequence[str]) -> dict[str, bool]:
         """Return whether each request's work has ended, leaving out those without a clear answer."""
-        if self._system.tables.request.known_as:
-            self._names |= sources.query_known_ids(self._system, set(requests) - self._names.keys())
-        else:
-            self._names |= {request: request for request in requests}
+        self._names |= self._translate(set(requests) - self._names.keys())
         names = {request: self._names[request] for request in requests if request in self._names}
-        # A text is read whole anyway, and it takes all the ids to tell which of its columns has them.
+        # It takes all the ids to tell which column of a list has them.
         asked = self._names if self.witness.kind in _TEXT_KINDS else names
-        effects = self._drop_earlier(self._read_witness(list(asked.values())))
+        effects = self.tally.poll(list(asked.values()))
         has_ended = dict.fromkeys(requests, False)
+        if self._on_last_line and effects.unfinished != (key := canonical(self._names[self._on_last_line])):
+            if effects[key] < self.witness.times:
+                self.sightings.retract_end(self._on_last_line)
+            self._on_last_line = None
         for request, name in names.items():
+            key = canonical(name)
             if name in effects.unanswered:
                 del has_ended[request]
-            elif effects.get(canonical(name), 0) >= self.witness.times:
+            elif effects[key] >= self.witness.times:
                 has_ended[request] = True
-                self._confirmed.add(canonical(name))
+                self._confirmed.add(name)
+                if key == effects.unfinished and effects[key] == self.witness.times:
+                    self._on_last_line = request
         return has_ended
-
-    def _read_witness(self, ids: Collection[str]) -> Mapping[str, int]:
-        """Build the reader anew each time: an SQLite file may appear late, and the load may have logged in again."""
-        folder = self._system.folder
-        if sources.reads_states(self.witness):
-            backend = ResultBackends([(self.witness.title, sources.make_backend_reader(self.witness, folder))])
-            states = backend(ids, with_children=True)
-            return {name: self.witness.times for name in states if states[name] is not TaskState.UNFINISHED}
-        if self.witness.kind == "url":
-            return sources.make_url_reader(self.witness, folder, self._borrow_session(), respells=False)(ids)
-        return sources.make_effects_reader(self.witness, folder)(ids)
-
-    def _borrow_session(self) -> "Session":
-        """Return the load's credentials without its steps. A second login might cancel the load's session."""
-        from experimento.system.request.session import Session  # noqa: PLC0415 only a URL needs aiohttp
-
-        session = Session(self._system.tables.setup if self.is_load_over else (), self._system.folder)
-        if credentials := self._system.session.credentials:
-            session.credentials = replace(credentials)
-        return session
-
-    def _drop_earlier(self, answer: Mapping[str, int]) -> Effects:
-        """Return the effects by canonical id, without those that the witness had before the load and still has."""
-        counts = Counter[str]()
-        for name, times in answer.items():
-            counts[canonical(name)] += times
-        self._earlier &= counts
-        effects = copy(answer) if isinstance(answer, Effects) else Effects()
-        effects.clear()
-        effects.update(counts - self._earlier)
-        return effects
 
 
 class WitnessWatch:
-    """Time a load's work by all its witnesses. Result backends count only if no witness lists effects."""
+    """Tell a load's work from earlier work, and time it. Result backends time it only if no witness lists effects."""
 
-    def __init__(self, system: System, limit: int, now: Callable[[], int]) -> None:
-        """`limit` is the longest limit on the work's time, in microseconds. `now` is the load's clock."""
+    def __init__(self, system: System, limit: int | None, now: Callable[[], int]) -> None:
+        """`limit` is the longest limit on the work's time in microseconds; None: untimed. `now` is the load's clock."""
+        self.is_timed = limit is not None
         witnesses = system.tables.witness
         of_effects = [witness for witness in witnesses if not sources.reads_states(witness)]
         self._pollers = [WitnessPoller(system, witness, limit, now) for witness in of_effects or witnesses[:1]]
+        self._intended: dict[str, int] = {}
         self._now = now
 
     def start(self) -> None:
-        """Start reading, and return when it is known what the witnesses held before the load."""
+        """Start reading, and return when it is known what the witnesses held before the load. Raises SlowPattern."""
+        started = time.monotonic()
         for poller in self._pollers:
             poller.thread.start()
         for poller in self._pollers:
-            poller.is_ready.wait(_PATIENCE)
-            poller.is_ready.set()
+            if not poller.is_ready.wait(_QUIET_WAIT):
+                echo(_("Leyendo lo que ya tenía el testigo «{name}»…", name=poller.witness.title), err=True)
+            while not poller.is_ready.wait(_PAUSE):  # on Windows, Ctrl-C does not interrupt a wait
+                if time.monotonic() > started + _EARLIER_TIMEOUT:
+                    poller.tally.doubt_earlier(_("El testigo no contestó en {n} s.", n=round(TIMEOUT)))
+                    break
+            if poller.refusal:
+                raise poller.refusal
 
     def add_record(self, record: Record) -> None:
         """Follow a request, if it was accepted. Any thread may call this."""
         if record.id and record.outcome is RequestOutcome.ACCEPTED:
+            self._intended.setdefault(record.id, record.intended)
             for poller in self._pollers:
                 poller.arrivals.append((record.id, record.intended))
 
@@ -201,7 +273,8 @@ class WitnessWatch:
                 break
             show_pending(pending)
             time.sleep(_PAUSE)
-        self.close()
+        for poller in self._pollers:
+            poller.stopping.set()
         for poller in self._pollers:
             poller.thread.join(_PATIENCE)
             poller.take_arrivals()
@@ -209,10 +282,12 @@ class WitnessWatch:
     def close(self) -> None:
         for poller in self._pollers:
             poller.stopping.set()
+            poller.tally.close()
 
-    def add_memory(self, witness: Witness, read_effects: WitnessReader) -> WitnessReader:
+    def count_new_effects(self, witness: Witness, read_effects: WitnessReader) -> WitnessReader:
         """Return the reader of a witness of effects for the final account."""
-        return next(poller for poller in self._pollers if poller.witness is witness).add_memory(read_effects)
+        poller = next(poller for poller in self._pollers if poller.witness is witness)
+        return lambda ids: poller.count_new_effects(read_effects, ids, self._intended)
 
     def bound_ends(self, done: Collection[str]) -> dict[str, EndBounds]:
         """Return the bounds of the requests that the account found done. The last witness to show one ends it."""

@@ -3,6 +3,7 @@
 import json
 import re
 from base64 import b64encode
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -13,9 +14,9 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError
 from comun.http.client import fetch, parse_url
 from comun.http.network import proxy_for
-from experimento.account.witnesses.databases import query_rows
 from experimento.cli.options.system import choose_system
 from experimento.discovery.curl import _parse_url
+from experimento.sources.sql import list_rows
 from experimento.supervision.target_checks import load_checked
 from experimento.system.reading import parse_system
 from experimento.system.suite import complete_status_url
@@ -90,7 +91,9 @@ def test_the_http_client_does_not_quote_a_password(password):
 
 @pytest.mark.parametrize("password", ["Zq7@Xw9", "Zq7@Xw9/Kv3"])
 def test_an_at_sign_in_a_database_password_is_refused(password):
-    assert_refused_without_password(query_rows, f"postgresql://user:{password}@127.0.0.1:1/shop", "select 1", [])
+    assert_refused_without_password(
+        partial(list_rows, during_load=False), f"postgresql://user:{password}@127.0.0.1:1/shop", "select 1", Path()
+    )
 
 
 @pytest.mark.parametrize(

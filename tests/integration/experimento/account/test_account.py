@@ -9,7 +9,7 @@ from benchmarks.account_kills import run_with_kills
 from experimento.account.brokers import snapshot as broker
 from experimento.account.collect import AccountQuery, wait_for_account
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
-from experimento.account.witnesses.text import make_command_witness
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from experimento.supervision import broker as embedded
@@ -65,7 +65,7 @@ def redis_process(tmp_path: Path) -> Iterator[BrokerProcess]:
 
 
 def looked(folder: Path, url: str, accepted: list[str] | None = None) -> Account:
-    asked = AccountQuery(url, witness=make_command_witness(f"cat {folder}/shipped.txt"), accepted=accepted)
+    asked = AccountQuery(url, witness=CommandWitness(f"cat {folder}/shipped.txt"), accepted=accepted)
     journals = Journals((folder / "journal",))
     return wait_for_account(journals, asked)
 

@@ -8,7 +8,7 @@ import pytest
 
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.outcomes import Outcome, Reason
-from experimento.account.witnesses.text import make_command_witness
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.exits import Exit
 from experimento.journal.gaps import Damage
 from experimento.journal.reader import Journals
@@ -153,7 +153,7 @@ def test_a_countdown_beyond_the_visibility_timeout_is_duplicated_by_redelivery(s
         ids = site.produce("outlive_visibility_timeout()")
         expected = dict.fromkeys(ids, (Outcome.EFFECT_TWICE, Reason.REDELIVERED))
         site.assert_outcomes(expected, accepted=ids)
-        site.assert_outcomes(expected, accepted=ids, witness=make_command_witness(f"cat {site.folder}/effects"))
+        site.assert_outcomes(expected, accepted=ids, witness=CommandWitness(f"cat {site.folder}/effects"))
     assert render.choose_exit_code(site.account()) is Exit.BROKEN
 
 

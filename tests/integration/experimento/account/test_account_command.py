@@ -11,7 +11,7 @@ from click.testing import CliRunner, Result
 from celery_accounting.event import compose
 from comun.errors import StoreUnavailable
 from experimento.account.collect import AccountQuery, wait_for_account
-from experimento.account.witnesses.text import make_command_witness
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.cli.account import command
 from experimento.exits import Exit
 from experimento.journal.reader import Journals
@@ -83,7 +83,7 @@ def _file(folder: Path, text: str) -> str:
         (["/nowhere"], r"no hay ningún diario .* en /nowhere"),
         (["{journal}", "/nowhere"], r"no hay ningún diario .* en /nowhere\."),
         (["{journal}", "{journal}/host.1.tsv"], r"host\.1\.tsv: no es un directorio"),
-        (["{journal}", "--witness", "echo no such table >&2; exit 5"], "el testigo terminó con 5: no such table"),
+        (["{journal}", "--witness", "echo no such table >&2; exit 5"], "terminó con el código 5: no such table"),
         (["{journal}", "--out", "account.pdf"], r"«account.pdf» debe terminar en \.html"),
         (["{journal}", "--broker", "sqs://"], "de este broker no se sabe leer"),
         (["{journal}", "--broker", "redis://127.0.0.1:1/0"], "el broker no responde: nadie escucha"),
@@ -97,9 +97,9 @@ def test_each_mistake_is_a_sentence(words: list[str], sentence: str, journal: Pa
 
 
 def test_a_witness_that_does_not_answer_is_not_waited_for(journal: Path, broker_url: str) -> None:
-    with pytest.raises(StoreUnavailable, match="El testigo no contestó en 1 s"):
+    with pytest.raises(StoreUnavailable, match="command» no terminó en 1 s"):
         wait_for_account(
-            Journals((journal,)), AccountQuery(broker_url, witness=make_command_witness("sleep 60", patience=0.6))
+            Journals((journal,)), AccountQuery(broker_url, witness=CommandWitness("sleep 60", timeout=0.6))
         )
 
 

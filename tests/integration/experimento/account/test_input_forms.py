@@ -18,13 +18,14 @@ from comun import store
 from comun.errors import ConfigurationError
 from experimento.account import collect
 from experimento.account.effects import CombinedWitness
-from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
+from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.account.witnesses.result_backend import ResultBackends, make_folder_reader
-from experimento.account.witnesses.text import make_command_witness, make_file_witness
-from experimento.account.witnesses.url import make_url_witness
 from experimento.cli.account import command
 from experimento.exits import Exit
 from experimento.journal.reader import Journals
+from experimento.sources.redis import RedisWitness
+from experimento.sources.sql import SqlWitness
+from experimento.sources.url import make_url_witness
 from tests.support.stub import Handler, serving
 
 IDS = [str(uuid.UUID(int=random.Random(seed).getrandbits(128), version=4)) for seed in range(3)]
@@ -107,9 +108,7 @@ def test_two_columns_of_known_ids_are_refused(tmp_path):
         account(tmp_path, "--ids", str(path))
     with pytest.raises(ConfigurationError, match="la salida del testigo: no se sabe cuál de las columnas 1"):
         account(tmp_path, "--witness", f"cat {path}")
-    assert (
-        "cuál de las columnas" in make_file_witness(path)([LOST]).doubt
-    )  # no loss, and a later effect may show the column
+    assert "cuál de las columnas" in FileWitness(path)([LOST]).doubt  # no loss, and a later effect may show the column
 
 
 @pytest.mark.parametrize("column", ["id", "id COLLATE NOCASE"])
@@ -121,7 +120,7 @@ def test_sql_finds_a_uuid_in_any_spelling_and_counts_each_row_once(tmp_path, spe
         rows = [*map(STORED[spelling], [*many, many[0]]), many[1].upper(), None]
         database.executemany("INSERT INTO shipped VALUES (?)", zip(rows))
     for query in ("SELECT id FROM shipped WHERE id IN :ids", "SELECT id FROM shipped"):
-        found = effects(make_sql_witness(f"sqlite:///{tmp_path}/shop", query), [*many, LOST])
+        found = effects(SqlWitness("sqlite:///shop", query, tmp_path), [*many, LOST])
         assert found == {**dict.fromkeys(many, 1), many[0]: 2, many[1]: 2}
 
 
@@ -130,7 +129,7 @@ def test_an_id_is_a_parameter_and_never_sql(tmp_path):
     with closing(sqlite3.connect(tmp_path / "shop")) as database, database:
         database.execute("CREATE TABLE shipped (id)")
         database.executemany("INSERT INTO shipped VALUES (?)", [("other",), (odd[0],)])
-    assert make_sql_witness(f"sqlite:///{tmp_path}/shop", "SELECT id FROM shipped WHERE id IN :ids")(odd) == {odd[0]: 1}
+    assert SqlWitness("sqlite:///shop", "SELECT id FROM shipped WHERE id IN :ids", tmp_path)(odd) == {odd[0]: 1}
 
 
 def test_redis_finds_a_uuid_in_any_spelling(broker_url):
@@ -140,7 +139,7 @@ def test_redis_finds_a_uuid_in_any_spelling(broker_url):
         client.mset({f"{name}:".encode() + value: "" for value in stored})
         client.rpush(name, *stored)
         for key in (f"{name}:{{id}}", name):
-            assert effects(make_redis_witness(broker_url, key), [*IDS, LOST]) == dict.fromkeys(IDS, 1), key
+            assert effects(RedisWitness(broker_url, key), [*IDS, LOST]) == dict.fromkeys(IDS, 1), key
 
 
 def test_a_result_backend_finds_a_uuid_in_any_spelling(tmp_path):
@@ -186,29 +185,29 @@ def test_an_id_is_encoded_in_a_url(path):
 
 
 def test_a_command_never_receives_an_id(tmp_path):
-    assert make_command_witness("echo {id}", tmp_path)(["$(touch made)"]) == {"{id}": 1}
+    assert CommandWitness("echo {id}", tmp_path)(["$(touch made)"]) == {"{id}": 1}
     assert list(tmp_path.iterdir()) == []
 
 
 def test_a_command_with_an_endless_line_is_stopped():
     endless = shlex.join([sys.executable, "-c", "while True: print('x' * 65_536, end='')"])
-    with pytest.raises(ConfigurationError, match="la salida del testigo: la línea 1 supera el límite de 16 MiB"):
-        make_command_witness(endless)(IDS)
+    with pytest.raises(ConfigurationError, match="command: supera el límite de 256 MiB"):
+        CommandWitness(endless)(IDS)
 
 
 def test_a_huge_witness_file_is_refused_by_name(tmp_path):
     with (path := tmp_path / "huge").open("wb") as file:
         file.truncate(3 << 30)  # sparse
     with pytest.raises(ConfigurationError, match="huge: supera el límite de 256 MiB"):
-        make_file_witness(path)(IDS)
+        FileWitness(path)(IDS)
     with pytest.raises(ConfigurationError, match="huge: la línea 1 supera el límite de 16 MiB"):
-        make_file_witness(path, r"sent (\S+)")(IDS)
+        FileWitness(path, r"sent (\S+)")(IDS)
 
 
 def test_a_log_may_be_a_link_in_any_encoding_with_null_bytes(tmp_path):
     (tmp_path / "today").write_bytes(bytes(300) + "enviado año-1\r\n".encode("cp1252") + "enviado año-1\n".encode())
     (tmp_path / "log").symlink_to("today")
-    assert make_file_witness(tmp_path / "log", r"enviado (\S+)$")([]) == {"año-1": 2}
+    assert FileWitness(tmp_path / "log", r"enviado (\S+)$")([]) == {"año-1": 2}
 
 
 @pytest.mark.parametrize("ending", ["\n", "\r\n", "\r"])

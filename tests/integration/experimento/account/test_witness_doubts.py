@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import closing
 from datetime import UTC, datetime
+from pathlib import Path
 
 import pytest
 from celery import Celery
@@ -20,13 +21,13 @@ from comun.installation import install_command
 from experimento.account import collect
 from experimento.account.evidence import TaskState
 from experimento.account.outcomes import Account, Ending, Outcome
-from experimento.account.witnesses.databases import make_sql_witness
 from experimento.account.witnesses.result_backend import ResultBackends, make_folder_reader
 from experimento.cli import check
 from experimento.exits import Exit
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from experimento.runs import records, run_folder
+from experimento.sources.sql import SqlWitness
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel
@@ -122,7 +123,7 @@ def test_a_missing_database_is_named_and_not_created(accounted, tmp_path):
 def test_a_missing_sql_driver_is_named_with_its_install_command(scheme, module, package, monkeypatch):
     monkeypatch.setitem(sys.modules, module, None)
     with pytest.raises(ConfigurationError) as caught:
-        make_sql_witness(f"{scheme}://ana:hidden@127.0.0.1:1/shop", "SELECT 1")(["a"])
+        SqlWitness(f"{scheme}://ana:hidden@127.0.0.1:1/shop", "SELECT 1", Path())(["a"])
     assert install_command(package) in str(caught.value)
 
 
@@ -200,7 +201,7 @@ def test_check_names_the_cause_of_a_silent_witness(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("witness", "cause"), [("file = 'missing'", "missing no existe"), ("command = 'exit 5'", "terminó con 5")]
+    ("witness", "cause"), [("file = 'missing'", "missing no existe"), ("command = 'exit 5'", "terminó con el código 5")]
 )
 def test_a_load_with_an_unreadable_witness_is_inconclusive(witness, cause, tmp_path, monkeypatch):
     monkeypatch.setattr(collect, "_POLL_INTERVAL", 0.01)

@@ -3,24 +3,38 @@
 import json
 import sqlite3
 from contextlib import closing, contextmanager
+from functools import partial
 
 import pytest
 
+from comun import store
 from comun.clock import Clock
+from experimento.account import tally
 from experimento.runs.records import Record, RequestOutcome
+from experimento.sources.lines import SlowPattern
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence import sources
 from experimento.system.evidence.interface import make_witness_watch
 from experimento.system.reading import read_system
+from tests.support.stub import Handler, serving
 from tests.support.waiting import wait_until
 
 now = Clock().now
 LOG = "file = 'done.log'\nline = 'done (\\S+)'"
 SQL = "sql = 'SELECT id FROM done WHERE id IN :ids'\ndatabase = 'sqlite:///done.db'"
+LIST = "file = 'done.log'"
+COMMAND = "command = 'cat done.log'"
+THEIR_IDS = "[request]\nid = { json = '/id' }\n"
+TIMED = f"{THEIR_IDS}[require]\ndeadline = '2s'"
 KNOWN_AS = "[request.known_as]\nsql = 'SELECT name, id FROM done'\ndatabase = 'sqlite:///done.db'"
 
 
-def write_system(folder, witness, rest="[require]\ndeadline = '2s'"):
+@pytest.fixture(autouse=True)
+def _short_wait_for_a_line(monkeypatch):
+    monkeypatch.setattr(tally, "_LINE_WAIT", 0.05)
+
+
+def write_system(folder, witness, rest=TIMED):
     path = folder / "experiment.toml"
     path.write_text(f"name = 'jobs'\n[put]\nurl = 'http://127.0.0.1:1/{{id}}'\n[[witness]]\n{witness}\n{rest}")
     return read_system(path, {}.get)
@@ -40,6 +54,16 @@ def insert(folder, job, offset=0):
         database.execute("INSERT INTO done VALUES (?, ?)", (job, str(int(job) + offset)))
 
 
+def rewrite(format_ids):
+    """Return a writer that replaces its list with one of all the jobs up to the given one."""
+
+    def write(folder, job):
+        (folder / "new").write_text(format_ids([str(number) for number in range(1, int(job) + 1)]))
+        (folder / "new").replace(folder / "done.log")
+
+    return write
+
+
 def store_result(folder, job):
     (folder / f"celery-task-meta-{job}").write_text(json.dumps({"status": "SUCCESS"}))
 
@@ -57,9 +81,9 @@ def watch_jobs(system, *jobs):
 
 
 def read_final_effects(watch, system, ids):
-    watch.close()
+    watch.wait_for_work(0, lambda _pending: None, bool)
     (witness,) = system.tables.witness
-    return watch.add_memory(witness, sources.make_effects_reader(witness, system.folder))(ids)
+    return watch.count_new_effects(witness, sources.make_effects_reader(witness, system.folder))(ids)
 
 
 @pytest.mark.parametrize(
@@ -71,8 +95,11 @@ def read_final_effects(watch, system, ids):
         (LOG, "", append("done {}\r\n", "utf-16")),
         (LOG, "done 1\ndone 2\n", append("done {}\n")),  # an earlier run had the same ids
         ("file = 'done.log'", "id,state\r\n1,ok\r\n2,ok\r\n", append("{},ok\r\n")),
-        ("command = 'cat done.log'", "", append("{}\n")),  # it fails until the file appears
-        (SQL, "", insert),  # so does this one
+        (LOG, "", append("\ndone {}")),  # each line ends only with the next
+        (LIST, "", rewrite(json.dumps)),
+        (LIST, "", rewrite("\n".join)),
+        (COMMAND, "1\n", append("{}\n")),
+        (SQL, "", insert),  # the database appears late
         (f"{SQL}\n{KNOWN_AS}", "", lambda folder, job: insert(folder, job, offset=1)),
         ("result_backend = 'file://.'", "", store_result),
     ],
@@ -106,23 +133,171 @@ def test_a_log_that_is_emptied_loses_no_work_and_an_earlier_run_repeats_none(tmp
         log.write_text("")
         emptied = now()
         wait_until(lambda: sightings.pending["2"] > emptied, 2)
-        log.write_text("done 2\ndone 2\n")
+        log.write_text("12:00 done 2\n12:01 done 2\n")
 
         assert read_final_effects(watch, system, ["1", "2", "3"]) == {"1": 1, "2": 2}
 
 
-def test_an_id_that_only_an_earlier_run_has_is_neither_done_nor_lost(tmp_path):
-    (tmp_path / "done.log").write_text("done 1\n")
-    system = write_system(tmp_path, LOG)
-    with watch_jobs(system, "1") as (watch, _sightings):
-        effects = read_final_effects(watch, system, ["1"])
+def count_effects(watch, system, ids):
+    """Return the ids with their new effects, and the unknown ones."""
+    effects = read_final_effects(watch, system, ids)
+    return {name: times for name, times in effects.items() if times}, set(effects.unanswered)
 
-    assert not effects
-    assert list(effects.unanswered) == ["1"]
+
+def wait_for_reading(sightings, job):
+    written = now()
+    wait_until(lambda: sightings.pending[job] > written, 5)
+
+
+@pytest.mark.parametrize("rest", [TIMED, THEIR_IDS], ids=["timed", "untimed"])
+@pytest.mark.parametrize(
+    ("witness", "write"),
+    [(LOG, append("done {}\n")), (LIST, append("{}\n")), (COMMAND, append("{}\n")), (SQL, insert)],
+)
+def test_an_id_that_only_an_earlier_run_has_is_neither_done_nor_lost(tmp_path, witness, write, rest):
+    write(tmp_path, "1")
+    write(tmp_path, "2")
+    system = write_system(tmp_path, witness, rest)
+    with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
+        write(tmp_path, "2")
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == ({"2": 1}, {"1"})
 
 
 @pytest.mark.parametrize(
-    ("rest", "required", "is_watched"),
+    ("key", "command"),
+    [("done", "RPUSH done {}"), ("done", "SADD done {}"), ("done", "XADD done * id {}"), ("[a]*{id}", "SET [a]*{} 1")],
+)
+def test_what_redis_had_before_the_load_does_not_count(tmp_path, broker_url, key, command):
+    store.command(broker_url, *command.format(1).split())
+    system = write_system(tmp_path, f"redis = '{broker_url}'\nkey = '{key}'", THEIR_IDS)
+    with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
+        store.command(broker_url, *command.format(2).split())
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == ({"2": 1}, {"1"})
+
+
+def test_a_url_that_confirms_a_job_before_its_request_proves_nothing(tmp_path):
+    class Yesterday(Handler):
+        def do_GET(self):
+            self.answer(200, {})
+
+    with serving(handler=Yesterday) as web:
+        system = write_system(tmp_path, f"url = '{web.url}/{{id}}'", THEIR_IDS)
+        with watch_jobs(system, "job-01") as (watch, _sightings):
+            wait_until(lambda: watch._pollers[0]._confirmed_ahead, 5)
+            assert read_final_effects(watch, system, ["job-01"]) == {"job-01": 1}  # another client's, perhaps
+            watch.add_record(Record("job-03", now(), now(), now(), RequestOutcome.ACCEPTED, 202))
+            effects = read_final_effects(watch, system, ["job-01", "job-03"])
+
+    assert not effects
+    assert effects.doubt
+
+
+@pytest.mark.parametrize(
+    ("rest", "expected"), [(THEIR_IDS, ({"2": 1}, {"1", "3"})), ("", ({"1": 1, "2": 1}, set()))], ids=["theirs", "ours"]
+)
+def test_after_a_failed_first_reading_only_later_effects_count_unless_the_ids_are_ours(tmp_path, rest, expected):
+    system = write_system(tmp_path, COMMAND, rest)
+    with closing(make_witness_watch(system, (), now)) as watch:
+        watch.start()
+        rewrite("{0[0]}\n".format)(tmp_path, "1")
+        wait_until(lambda: watch._pollers[0].tally.knows_earlier, 5)
+        append("{}\n")(tmp_path, "2")
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == expected
+
+
+@pytest.mark.parametrize(("witness", "start"), [(LOG, "done "), (LIST, ""), (COMMAND, "")])
+def test_half_of_a_line_hides_no_loss(tmp_path, witness, start):
+    (tmp_path / "done.log").touch()
+    system = write_system(tmp_path, witness)
+    with watch_jobs(system, "12", "120", "7") as (watch, sightings):
+        append(start + "{}")(tmp_path, "12")
+        wait_for_reading(sightings, "120")
+        append(f"0\n{start}7")(tmp_path, "")
+        wait_until(lambda: sightings.pending.keys() == {"12"}, 5)
+
+        assert count_effects(watch, system, ["12", "120", "7"]) == ({"120": 1, "7": 1}, set())
+
+
+@pytest.mark.parametrize(("witness", "line"), [(LOG, "done {}\n"), (LIST, "{}\n")])
+def test_a_trim_repeats_no_effect_and_leaves_the_requests_before_it_unknown(tmp_path, witness, line):
+    (tmp_path / "done.log").write_text(line.format(8) + line.format(9))
+    system = write_system(tmp_path, witness)
+    with watch_jobs(system, "1", "2", "3", "9") as (watch, sightings):
+        append(line)(tmp_path, "1")
+        append(line)(tmp_path, "2")
+        wait_until(lambda: "2" not in sightings.pending, 5)
+        (tmp_path / "new").write_text("".join(map(line.format, "912")))
+        (tmp_path / "new").replace(tmp_path / "done.log")
+        wait_for_reading(sightings, "3")
+        watch.add_record(Record("4", now(), now(), now(), RequestOutcome.ACCEPTED, 202))
+
+        assert count_effects(watch, system, ["1", "2", "3", "4", "9"]) == ({"1": 1, "2": 1}, {"3", "9"})
+
+
+def test_a_log_is_followed_through_a_rotation_in_an_untimed_run(tmp_path):
+    (tmp_path / "done.log").touch()
+    system = write_system(tmp_path, LOG, "")
+    with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
+        append("done {}\n")(tmp_path, "1")
+        (tmp_path / "done.log").rename(tmp_path / "done.log.1")
+        append("done {}\n")(tmp_path, "2")
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "2": 1}, set())
+
+
+@pytest.mark.parametrize(
+    "format_ids", [json.dumps, "{}\n".format, partial(json.dumps, indent=1), "\n".join], ids=range(4)
+)
+def test_a_job_that_a_rewritten_list_never_had_is_lost(tmp_path, format_ids):
+    system = write_system(tmp_path, LIST)
+    with watch_jobs(system, "1", "2", "3", "4") as (watch, sightings):
+        for job in "123":
+            rewrite(lambda ids: format_ids(ids).replace("'", '"'))(tmp_path, job)
+            wait_for_reading(sightings, "4")
+
+        assert count_effects(watch, system, ["1", "2", "3", "4"]) == ({"1": 1, "2": 1, "3": 1}, set())
+
+
+def test_a_command_that_drops_ids_proves_no_loss_and_repeats_nothing(tmp_path):
+    log = tmp_path / "done.log"
+    log.touch()
+    system = write_system(tmp_path, COMMAND)
+    with watch_jobs(system, "1", "2", "3") as (watch, sightings):
+        for text in ("1\n2\n", "", "2\n"):
+            log.write_text(text)
+            wait_for_reading(sightings, "3")
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "2": 1}, {"3"})
+
+
+def test_a_slow_pattern_is_refused_by_name(tmp_path):
+    system = write_system(tmp_path, "file = 'done.log'\nline = '^((a|aa)+)$'")
+    with watch_jobs(system, "1") as (watch, _sightings):
+        append("{}!\n")(tmp_path, "a" * 2_000)
+        watch.wait_for_work(60, lambda _pending: None, bool)
+        with pytest.raises(SlowPattern, match=r"\[\[witness\]\] line.*a\|aa"):
+            read_final_effects(watch, system, ["1"])
+
+
+def test_sqlite_is_read_without_a_lock_before_and_during_the_load(tmp_path):
+    insert(tmp_path, "1")
+    system = write_system(tmp_path, SQL)
+    with closing(sqlite3.connect(tmp_path / "done.db", isolation_level=None)) as database:
+        database.execute("PRAGMA locking_mode = EXCLUSIVE")  # it keeps its lock, so a reader that took one would fail
+        database.execute("INSERT INTO done VALUES ('2', '2')")
+        with watch_jobs(system, "2", "3") as (watch, sightings):
+            database.execute("INSERT INTO done VALUES ('3', '3')")
+            wait_until(lambda: sightings.pending.keys() == {"2"}, 5)
+            database.close()
+
+            assert count_effects(watch, system, ["2", "3"]) == ({"3": 1}, {"2"})
+
+
+@pytest.mark.parametrize(
+    ("rest", "required", "is_timed"),
     [
         ("", "service>=99%", False),
         ("", "p99<1s", False),
@@ -133,10 +308,10 @@ def test_an_id_that_only_an_earlier_run_has_is_neither_done_nor_lost(tmp_path):
         ("[app]\njournals = '.'", "end_to_end_p95<2s", False),
     ],
 )
-def test_witnesses_are_watched_only_for_a_time_that_no_journal_shows(tmp_path, rest, required, is_watched):
+def test_witnesses_time_the_work_only_for_a_limit_that_no_journal_shows(tmp_path, rest, required, is_timed):
     (tmp_path / "worker.tsv").touch()
     watch = make_witness_watch(write_system(tmp_path, LOG, rest), [parse_requirement(required)], now)
-    assert bool(watch) is is_watched
+    assert watch.is_timed is is_timed
 
 
 @pytest.mark.parametrize(("finished", "is_doubted"), [("1", True), ("2", False)])

@@ -18,14 +18,16 @@ from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
 from experimento.account import collect
 from experimento.account.collect import AccountQuery, wait_for_account
-from experimento.account.effects import CombinedWitness, WitnessReader
+from experimento.account.effects import CombinedWitness
 from experimento.account.outcomes import Outcome
-from experimento.account.witnesses.databases import make_redis_witness, make_sql_witness
-from experimento.account.witnesses.text import make_command_witness, make_file_witness
-from experimento.account.witnesses.url import make_url_witness
+from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.journal.reader import Journals
 from experimento.runs import records
 from experimento.runs.records import Record
+from experimento.sources.effects import WitnessReader
+from experimento.sources.redis import RedisWitness
+from experimento.sources.sql import SqlWitness
+from experimento.sources.url import make_url_witness
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import System, read_system
 from experimento.workload.client import send_one_request
@@ -39,12 +41,12 @@ IDS = ("1", "2", "3")
 
 def test_a_file_has_a_line_for_each_effect(tmp_path: Path) -> None:
     mails = tmp_path / "mails.txt"
-    ask = make_file_witness(mails, r"^Subject: Order (\S+)")
+    ask = FileWitness(mails, r"^Subject: Order (\S+)")
     assert ask(IDS) == {}  # nobody has written it yet
     mails.write_text("From a\nSubject: Order 1\n\nSubject: Order 2\nNo Subject: Order 3\nSubject: Order 1\n")
     assert ask(IDS) == {"1": 2, "2": 1}
     mails.write_bytes(b"order=1 sent\r\norder=2 sent, as order=2 was paid\r\norder=3 kept\r\n")
-    assert make_file_witness(mails, r"order=(\d+).* (?:sent|paid)$")(IDS) == {
+    assert FileWitness(mails, r"order=(\d+).* (?:sent|paid)$")(IDS) == {
         "1": 1,
         "2": 1,
     }  # on Windows; a line is one effect
@@ -56,11 +58,11 @@ def test_a_database_is_asked_for_the_requests_of_a_load_or_for_all(tmp_path: Pat
         database.execute("CREATE TABLE shipped (id)")
         database.executemany("INSERT INTO shipped VALUES (?)", [("old",), ("1",), *((each,) for each in many)])
     address = f"sqlite:///{path}"
-    assert make_sql_witness(address, "SELECT id FROM shipped WHERE id IN :ids")(many) == {
+    assert SqlWitness(address, "SELECT id FROM shipped WHERE id IN :ids", tmp_path)(many) == {
         **dict.fromkeys(many, 1),
         "1": 2,
     }
-    assert make_sql_witness(address, "SELECT id FROM shipped")(IDS)["old"] == 1
+    assert SqlWitness(address, "SELECT id FROM shipped", tmp_path)(IDS)["old"] == 1
 
 
 @pytest.mark.parametrize("options", ["", "?timeout=5"])
@@ -75,10 +77,10 @@ def test_a_database_lies_beside_the_file_whatever_its_folder_is_called(options: 
     assert [path.name for path in tmp_path.iterdir()] == [folder.name]
 
 
-@pytest.mark.parametrize("address", ["postgresql://ana:hidden@127.0.0.1:1/shop", "sqlite:////none/hidden", "hidden"])
+@pytest.mark.parametrize("address", ["postgresql://ana:hidden@127.0.0.1:1/shop", "sqlite+none://hidden", "hidden"])
 def test_a_database_that_does_not_answer_is_said_without_its_address(address: str) -> None:
-    with pytest.raises(ConfigurationError, match="la base de datos del testigo no contesta") as caught:
-        make_sql_witness(address, "SELECT 1")(IDS)
+    with pytest.raises(ConfigurationError, match="la base de datos no contesta") as caught:
+        SqlWitness(address, "SELECT 1", Path())(IDS)
     assert "hidden" not in str(caught.value)
 
 
@@ -90,13 +92,13 @@ def test_a_redis_has_a_key_for_each_effect_or_all_ids_in_one(broker_url: str) ->
     client.zadd("sorted", {"2": 1_790_000_000})
     client.xadd("stream", {"id": "3"})
     found: Mapping[str, Mapping[str, int]] = {
-        key: {each: times for each, times in make_redis_witness(broker_url, key)(IDS).items() if times}
+        key: {each: times for each, times in RedisWitness(broker_url, key)(IDS).items() if times}
         for key in ("done:{id}", "list", "set", "sorted", "stream", "none")
     }
     assert found.pop("done:{id}") == {"1": 1}
     assert found == {"list": {"1": 2, "2": 1}, "set": {"1": 1}, "sorted": {"2": 1}, "stream": {"3": 1}, "none": {}}
     with pytest.raises(ConfigurationError, match="«done:1» del testigo no es una lista"):  # else all would be lost
-        make_redis_witness(broker_url, "done:1")(IDS)
+        RedisWitness(broker_url, "done:1")(IDS)
 
 
 class Orders(Handler):
@@ -127,7 +129,7 @@ def test_a_request_had_its_effect_if_every_witness_knows_it(tmp_path: Path) -> N
     together = CombinedWitness([("rows", 1, rows), ("mails", 2, mails)])
     assert together([*IDS, "6"]) == {"1": 1, "3": 2, "4": 2}  # two rows; and three mails, where there should be two
     assert together.lacking == {"2": "mails", "5": "mails", "6": "rows"}  # the fifth has one mail of two
-    assert CombinedWitness([("command", 1, make_command_witness("cat ids", tmp_path.parent))]).lacking == {}
+    assert CombinedWitness([("command", 1, CommandWitness("cat ids", tmp_path.parent))]).lacking == {}
 
 
 def test_witnesses_may_name_a_request_by_any_of_its_tasks() -> None:
@@ -241,14 +243,17 @@ class Silent(Handler):
     """Accepts, and gives every other one an id."""
 
     numbers = count(1)
+    done: Path
 
     def do_GET(self) -> None:
         number = next(self.numbers)
+        with self.done.open("a") as ids:
+            ids.write(f"{number}\n")
         self.answer(202, {"id": number} if number % 2 else {})
 
 
 def test_requests_without_an_id_refute_nothing_and_that_is_said(tmp_path: Path) -> None:
-    (tmp_path / "ids").write_text("".join(f"{number}\n" for number in range(1_000)))
+    Silent.done = tmp_path / "ids"
     with serving(handler=Silent) as server:
         text = f'[put]\nurl = "{server.url}"\n[request]\nid = {{ json = "/id" }}\n[[witness]]\nfile = "ids"'
         order = RunSpec(described(tmp_path, text), ClosedModel(20, 20, 0), timeout=20, settle=0)

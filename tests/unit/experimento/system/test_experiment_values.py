@@ -5,12 +5,13 @@ import random
 import re
 import shutil
 import subprocess
+from pathlib import Path
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.account.witnesses.databases import query_rows
+from experimento.sources.sql import list_rows
 from experimento.system.file.scaffold import Operation, render_starter_file
 from experimento.system.file.schema import Experiment
 from experimento.system.reading import read_system
@@ -223,7 +224,7 @@ def test_a_variable_does_not_break_a_body(load):
 def test_a_variable_does_not_break_sql_or_a_regular_expression(load):
     text = "[[witness]]\nsql = \"SELECT '${S}'\"\ndatabase = 'sqlite://'\n[[process]]\nname = 'a'\ncommand = 'run ${S}'"
     tables = load(LEAST + text, S=f"{VALUE} :name").tables
-    assert query_rows("sqlite://", tables.witness[0].sql, ()) == [(f"{VALUE} :name",)]
+    assert list_rows("sqlite://", tables.witness[0].sql, Path(), during_load=False) == [(f"{VALUE} :name",)]
     assert re.fullmatch(tables.process[0].command, f"run {VALUE} :name")
 
 

@@ -6,7 +6,7 @@ import pytest
 
 from comun.errors import ConfigurationError
 from comun.text import clean
-from experimento.account.witnesses.text import make_command_witness
+from experimento.account.witnesses.lines import CommandWitness
 from experimento.system.preparation import fill_arguments, prepare_request
 from experimento.system.reading import parse_system
 from experimento.system.request.http_request import RequestTemplate
@@ -79,7 +79,7 @@ def test_a_failed_preparation_shows_no_token_that_it_took_from_an_address(tmp_pa
 def test_a_failed_witness_shows_no_secret_that_it_inherited(tmp_path, monkeypatch):
     monkeypatch.setenv("API_SECRET", "https://vault/open/sesame")
     with pytest.raises(ConfigurationError, match=r"3: \*\*\*$"):
-        make_command_witness("printenv API_SECRET >&2; exit 3", tmp_path)([])
+        CommandWitness("printenv API_SECRET >&2; exit 3", tmp_path)([])
 
 
 def test_a_variable_named_like_a_secret_is_masked_everywhere_although_it_holds_an_address(tmp_path, monkeypatch):

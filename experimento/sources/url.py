@@ -13,7 +13,7 @@ from comun.errors import StoreUnavailable
 from comun.http.conditions import MISSING, parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import TEXT_FORMS, Form, as_uuid, canonical
-from experimento.account.effects import Effects, WitnessReader
+from experimento.sources.effects import Effects
 
 if TYPE_CHECKING:
     from comun.http.client import Response
@@ -35,7 +35,7 @@ def make_url_witness(
     get_all: "Callable[[Sequence[str]], list[Response]] | None" = None,
     *,
     respells: bool = True,
-) -> WitnessReader:
+) -> Callable[[Collection[str]], Effects]:
     """Return a witness that fetches `url` for each id. A 200 response whose body passes `is_there` confirms it.
 
     An ambiguous response, such as 401, 503 or a login page, leaves that request unknown. `get_all` replaces the plain
@@ -86,7 +86,7 @@ def make_url_witness(
                         responses[names[name]] = response
                 missing = [request for request in missing if not confirms(responses[request])]
 
-    def read_effects(ids: Collection[str]) -> Mapping[str, int]:
+    def read_effects(ids: Collection[str]) -> Effects:
         unsendable_ids = set(ids).intersection(_DOT_SEGMENTS) if "/{id}" in url.partition("?")[0] else set()
         responses = fetch([request for request in ids if request not in confirmed and request not in unsendable_ids])
         if respells:
