@@ -223,13 +223,12 @@ def run_and_report(
     try:
         result = run.carry_out(folder, show)
     except KeyboardInterrupt:
-        echo(
-            _(
+        if any(folder.iterdir()):  # otherwise it was still reading the witnesses
+            message = _(
                 "Abandonado. Lo que se hizo se puede juzgar con: python -m experimento report {path}",
                 path=shell_join(str(folder)),
-            ),
-            err=True,
-        )
+            )
+            echo(message, err=True)
         raise
     if not is_quiet:
         print_report(result.summary)

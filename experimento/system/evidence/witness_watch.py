@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -26,9 +26,6 @@ from experimento.sources.lines import SlowPattern
 from experimento.system.evidence import sources
 from experimento.system.file.schema import Witness
 from experimento.system.reading import System
-
-if TYPE_CHECKING:
-    pass
 
 _PAUSE = 0.05  # seconds between two readings, at least
 _CPU_PAUSE = 4  # times a reading's CPU time, so that a long list does not slow the load in this process
