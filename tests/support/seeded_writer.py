@@ -128,3 +128,14 @@ class TableWriter(SeededWriter):
             db.execute("PRAGMA synchronous = OFF")
             db.execute("CREATE TABLE IF NOT EXISTS done (id)")
             db.execute("INSERT INTO done VALUES (?)", (text,))
+
+
+class CallbackWriter(SeededWriter):
+    """Hands each id to a function, such as one that stores it in Redis."""
+
+    def __init__(self, folder, seed, store_id):
+        super().__init__(folder, seed)
+        self._store_id = store_id
+
+    def store(self, text):
+        self._store_id(text.removeprefix("done "))

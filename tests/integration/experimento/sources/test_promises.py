@@ -5,13 +5,19 @@ from contextlib import closing
 
 import pytest
 
+from comun import store
+from experimento.account import tally
+from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.sources.command import EndingCommand, FollowedCommand
 from experimento.sources.file import LogFile
 from experimento.sources.lines import LinePattern, SlowPattern
 from experimento.sources.polling import Listing, PolledSource
-from experimento.sources.sql import list_rows
-from tests.support.seeded_writer import HARMLESS, ROTATIONS, FileWriter, TableWriter
+from experimento.sources.redis import RedisWitness
+from experimento.sources.sql import SqlWitness, list_rows
+from experimento.sources.url import make_url_witness
+from tests.support.seeded_writer import HARMLESS, ROTATIONS, CallbackWriter, FileWriter, TableWriter
 from tests.support.seeds import read_seeds
+from tests.support.stub import Handler, serving
 from tests.support.waiting import wait_until
 
 
@@ -90,6 +96,67 @@ def test_the_promises_hold_for_many_writers(kind, seed, tmp_path):
     assert check_promises(kind, seed, tmp_path, 150)
 
 
+def check_witness(writer, witness, steps=40):
+    """Return the writer's new effects and the witness's, after checking that it invents none and denies none."""
+    for _line in range(writer.draw.choice([0, 10])):
+        writer.write()
+    old_count = len(writer.record)
+    is_file = isinstance(witness, FileWitness)
+    ids = [f"{number}{zeros}" for number in range(1, 3 * steps) for zeros in ("", "0000")]
+    with closing(tally.FileTally(witness, 1, writer.now) if is_file else tally.Tally(witness, 1)) as counter:
+        counter.read_earlier()
+        for _step in range(steps):
+            writer.act(lambda: counter.poll(ids))
+            if writer.draw.random() < 0.3:
+                counter.poll(ids)
+        effects = counter.count(witness, ids, dict.fromkeys(ids, 0))
+    written = Counter(text.removeprefix("done ") for text, _time in writer.record[old_count:])
+    counted = +Counter({name: effects.get(name, 0) for name in ids})
+    assert counted <= written
+    assert effects.doubt or written.keys() <= counted.keys() | effects.unanswered.keys()
+    return written, counted
+
+
+@pytest.mark.parametrize("kind", ["file", "rotated file", "command", "table", "redis"])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("1-39"))])
+def test_a_witness_counts_each_new_effect_once(kind, seed, tmp_path, broker_url, monkeypatch):
+    monkeypatch.setattr(tally, "_LINE_WAIT", 0.01)
+    if kind == "redis":
+        writer = CallbackWriter(tmp_path, seed, lambda name: store.command(broker_url, "RPUSH", "done", name))
+    else:
+        writer = KINDS[kind][0](tmp_path, seed)
+    witness = {
+        "command": CommandWitness("cat done.log 2>/dev/null | tr -d 'a-z '", tmp_path),
+        "table": SqlWitness("sqlite:///done.db", "SELECT substr(id, 6) AS n FROM done WHERE n IN :ids", tmp_path),
+        "redis": RedisWitness(broker_url, "done"),
+    }.get(kind) or FileWitness(tmp_path / "done.log", r"done (\d+)")
+
+    written, counted = check_witness(writer, witness)
+
+    if kind != "rotated file":
+        assert counted.keys() == written.keys()
+        # A repeated `done 21` without an ending may be half of `done 210000`.
+        assert (written - counted).total() <= getattr(writer, "ends_line_late", 0)
+
+
+def test_a_url_confirms_the_ids_that_were_written_and_no_other(tmp_path):
+    done = set()
+
+    class Jobs(Handler):
+        def do_GET(self):
+            self.answer(200 if self.path.rpartition("/")[2] in done else 404, {})
+
+    writer = CallbackWriter(tmp_path, 0, done.add)
+    ids = list(map(str, range(20)))
+    with serving(handler=Jobs) as web:
+        witness = make_url_witness(f"{web.url}/{{id}}", lambda _body: True)
+        for _step in range(5):
+            writer.act(bool)
+            assert {name for name, times in witness(ids).items() if times} == done
+    assert done
+
+
+@pytest.mark.slow
 def test_a_followed_command_gives_whole_lines_and_none_of_its_replay(tmp_path):
     writer = FileWriter(tmp_path, 1)
     writer.write()

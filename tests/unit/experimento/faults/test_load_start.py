@@ -35,5 +35,5 @@ def test_a_slow_start_does_not_use_up_the_time_for_the_first_request(tmp_path, m
 
 
 def test_a_started_load_that_completes_no_request_ends_the_experiment(tmp_path, monkeypatch):
-    with pytest.raises(SuiteError, match="ninguna petición en 30 s"):
-        wait_for_load(tmp_path, monkeypatch, run_at=2, request_at=40)
+    with pytest.raises(SuiteError, match="ninguna petición en 1 min 30 s"):
+        wait_for_load(tmp_path, monkeypatch, run_at=2, request_at=100)
