@@ -38,6 +38,7 @@ class Tally:
     def __init__(self, source: EffectSource, times: int) -> None:
         """`times` is the number of effects that a request should have."""
         self.doubt = ""  # why no missing effect proves a loss
+        self.unasked: Collection[str] = ()  # the new ids of the latest poll that it was not asked about
         self._source = source
         self._times = times
         self._earlier: Counter[str] | WitnessReader | None = None
@@ -69,6 +70,7 @@ class Tally:
         """Return the new effects of these ids so far, also that of an unfinished line. Raises SuiteError."""
         new = self._poll_new(ids)
         keys = set(map(canonical, ids))
+        self.unasked = new.keys() - keys - {new.unfinished}
         self._seen |= Counter({key: new.get(key, 0) - (key == new.unfinished) for key in keys})
         effects = Effects({key: self._seen[key] for key in keys})
         effects.unanswered = new.unanswered
@@ -187,6 +189,10 @@ class FileTally(Tally):
     def count(self, read_effects: WitnessReader, ids: Collection[str], intended: Mapping[str, int]) -> Effects:
         with self._reading:
             effects = super().count(read_effects, ids, intended)
+        if (
+            self._matches or self._lines
+        ) and not self._witness.path.exists():  # it was rotated, and gained nothing more
+            effects.doubt = ""
         effects.complete_since = 0.0, ""  # it has been followed through its rotations
         return effects
 

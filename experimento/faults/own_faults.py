@@ -122,8 +122,10 @@ def watch_own_faults(
             stored_at = now()
             until = min((observer.until for observer in logs.observers if not observer.problem), default=stored_at)
             observations, is_settled = recorder.observe(start, max(start, min(end, until)), until)
-            if len(observations["repetitions"]) >= MOST_REPETITIONS:
-                end = observations["repetitions"][MOST_REPETITIONS - 1]["failure"]["end"]
+            faults = observations["repetitions"]
+            if len(faults) >= MOST_REPETITIONS and (last_at := faults[MOST_REPETITIONS - 1]["recovery"]["end"]) < end:
+                end = last_at
+                observations, is_settled = recorder.observe(start, end, until)
             last_moment = end + recorder.patience + _LONGEST_LAG
             is_over = recorder.has_lost_source or (until >= end + SECOND and is_settled) or stored_at >= last_moment
             if not is_over:
@@ -205,7 +207,8 @@ class Recorder:
                 "watched": end - start,
                 "lines": sum(fault.lines for fault in pairing.faults),
                 "lasts": rules.lasts,
-                "alarms": len(pairing.alarms),
+                "alarms": len(pairing.alarms)
+                + sum(1 for fault in pairing.faults if fault.answer and fault.answer.at > end),
                 "unsure_alarms": len(unpaired) - len(false_alarms),
                 "is_by_id": pairing.is_by_id,
                 "is_buffered": pairing.is_buffered,

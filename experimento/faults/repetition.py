@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from dataclasses import dataclass
 
 from experimento.faults.observers import ReportedState
-from experimento.faults.observers.observer import StateChange, StateObserver, describe_gap
+from experimento.faults.observers.observer import StateChange, StateObserver, describe_gap, is_blind
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
 Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end
@@ -273,7 +273,9 @@ class Repeater:
         if observer.problem and not any(gap.end > start for gap in observer.gaps):
             return observer.read_at, {"code": "unreadable", "detail": observer.problem}
         for gap in observer.gaps:
-            if gap.end > start:
+            # A status file is rewritten all the time, and what it says afterwards still holds.
+            is_outdated = state is ReportedState.DOWN and observer.confirmed_at >= middle and not is_blind(gap)
+            if gap.end > start and not is_outdated:
                 return gap.start, describe_gap(gap)
         if state is ReportedState.UP:
             is_proven = observer.has_said_up or observer.down_at >= middle

@@ -72,7 +72,9 @@ def join_close_lines(record: FaultRecord) -> JoinedLines | None:
         joined_faults = [fault for faults in faults_by_id.values() for fault in faults]
         limit = _find_longest_close_gap(gaps, resolution) or _find_gap_of_misses(joined_faults, gaps, resolution)
         longer_lasts = _round_up(max(_MARGIN * limit, _LEAST_LASTS))
-        if not limit or longer_lasts <= lasts:
+        fewer_faults = sum(len(_group_lines(lines, longer_lasts)) for lines in lines_by_id.values())
+        are_busy_periods = fewer_faults < _FEW_FAULTS and len(record.faults) > _MOST_LINES * fewer_faults
+        if not limit or longer_lasts <= lasts or are_busy_periods:
             break
         lasts = longer_lasts
     if len(gaps) == len(record.faults):

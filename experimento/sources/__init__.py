@@ -59,6 +59,15 @@ class Source(Protocol):
         """Release files and processes."""
 
 
+def add_gaps(gaps: list[Gap], new_gaps: Iterable[Gap]) -> None:
+    """Append to a list. A gap that goes on comes again with the same start, and takes its own place."""
+    for gap in new_gaps:
+        if gaps and gaps[-1].start == gap.start:
+            gaps[-1] = max(gaps[-1], gap)
+        else:
+            gaps.append(gap)
+
+
 def skip_earlier(source: Source, since: int, now: Clock) -> Gap:
     """Take a reading as that of the earlier entries. Any from after `since` is among them. Raises SuiteError."""
     for _text in source.read_earlier():

@@ -1,5 +1,6 @@
 """Read a shell command's output: as it comes if the command keeps running, or again and again if it ends."""
 
+import re
 import subprocess
 import threading
 import time
@@ -26,6 +27,9 @@ _MOST_EARLIER = 100_000  # of those lines that are kept
 _BLOCK = 1 << 16  # bytes of one read from a pipe
 _MOST_BLOCKS = 4_096  # that wait to be taken; after that the command waits
 _PAUSE = 0.005  # seconds
+_TAIL = re.compile(r"\btail\b(?:[ =]+(?:-n|--lines|-)?[ =]*(?P<lines>\d+))?", re.IGNORECASE)  # also `--tail`, `-Tail`
+_TAIL_LINES = 10  # by default
+_GREP = re.compile(r"\b(?:[efz]?grep|findstr)\b")
 
 
 class _Pipe:
@@ -109,7 +113,10 @@ class EndingCommand:
 
     def fetch(self) -> Listing:
         """Return its lines, for a `PolledSource`. Raises as `run` does."""
-        return Listing(*LineSplitter().split(self.run(), is_last=True))
+        lines, unfinished = LineSplitter().split(self.run(), is_last=True)
+        tail = _TAIL.search(self._command)
+        is_full = tail is not None and len(lines) + bool(unfinished) == int(tail["lines"] or _TAIL_LINES)
+        return Listing(lines, unfinished, is_tail=tail is not None, is_full=is_full)
 
     def close(self) -> None:
         """End the run that another thread has under way."""
@@ -134,7 +141,9 @@ class EndingCommand:
         if code := process.popen.returncode:
             last_words = output[-_BLOCK:] if self._lists_errors else b"".join([*errors, process.errors.take(1)])
             lines, unfinished = LineSplitter().split(bytes(last_words), is_last=True)
-            raise ConfigurationError(_describe_exit(self._name, code, unfinished or "".join(lines[-1:])))
+            last_line = unfinished or "".join(lines[-1:])
+            if output or not _has_found_nothing(self._command, code, last_line):
+                raise ConfigurationError(_describe_exit(self._name, code, last_line))
         return bytes(output)
 
 
@@ -143,6 +152,7 @@ class FollowedCommand:
 
     def __init__(self, command: str, folder: Path, name: str, now: Clock) -> None:
         """Start the command. Raises ConfigurationError."""
+        self._command = command
         self._name = name
         self._now = now
         self._until = now()
@@ -203,8 +213,19 @@ class FollowedCommand:
             self._until,
             [entry for entry in entries if entry is not self._earlier_line],
             unfinished=None if unfinished is self._earlier_line else unfinished,
-            problem=_describe_exit(self._name, code, self._last_line) if is_drained and code is not None else "",
+            problem=self._explain_exit(code) if is_drained and code is not None else "",
         )
+
+    def _explain_exit(self, code: int) -> str:
+        why = _describe_exit(self._name, code, self._last_line)
+        if _has_found_nothing(self._command, code, self._last_line):
+            return f"{why}; {_('si solo es que aún no hay coincidencias, añádale «|| exit 0», o use «log»')}"
+        return why
+
+
+def _has_found_nothing(command: str, code: int, last_line: str) -> bool:
+    """Return whether an exit is that of a `grep` without a match."""
+    return code == 1 and not last_line and _GREP.search(command) is not None
 
 
 def _describe_exit(name: str, code: int, last_line: str) -> str:

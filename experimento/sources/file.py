@@ -4,7 +4,7 @@ import os
 import stat
 import sys
 from array import array
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
@@ -22,15 +22,16 @@ _CHUNK = MIB  # bytes of one file in one reading
 _FINGERPRINT = 256  # bytes before the read position that must stay the same
 _MOST_OPEN = 4  # the file, and rotated ones to which a writer may still append
 _REWRITE_TIME = 250_000  # microseconds in which a file that starts anew may still be filled with old lines
-_REWRITE_LINES = 3  # so many at once may be old lines even if they come later
-_COPY_BLOCK = 4_096  # bytes of old lines in one reading, after which more may follow
+_COPY_LINES = 3  # so many at once may be old lines even if they come later, or after a rotation by renaming
+_COPY_BLOCK = 4_096  # bytes of one write of a copy, after which more may follow
+_LAST_LINES = 20  # of a renamed file, of which a copy has some
 
 
 class LogFile:
     """The lines of a file.
 
-    A file that starts anew may start with old lines, as after `tail -n 4000 log > new; mv new log`. So a line in its
-    first moments is dropped if it was ever read before. It might be a new line with the same text, so that is a gap.
+    A file that starts anew may start with old lines, as after `tail -n 4000 log > new; mv new log`. So the known lines
+    of its first moments are dropped. One might be a new line with the same text, so that is a gap.
     """
 
     def __init__(self, path: Path, now: Clock, history: int | None = None) -> None:
@@ -39,7 +40,7 @@ class LogFile:
         self._now = now
         self._history = history
         self._files: list[_OpenFile] = []  # the current one last
-        self._known = array("q")  # the hash of each line so far
+        self._known = _KnownLines()
         self._neighbours = set[int]()  # the inodes in its folder when the current file was opened
         self._until = now()
         self._has_read_earlier = False
@@ -51,7 +52,7 @@ class LogFile:
                 self._open_current()
             for file in self._files:
                 for lines in file.read_to_end(started):
-                    self._known.extend(map(hash, lines))
+                    self._known.add(lines)
                     yield from lines
         except OSError as exc:
             self.close()
@@ -108,6 +109,7 @@ class LogFile:
         self._open_current()
         current = self._files[-1]
         current.starts_anew = True
+        current.follows_rename = previous.has_name()
         previous.is_newly_replaced = True
         # After two rotations between readings, a file that was never opened lies beside this one.
         earlier_inodes |= {file.status.st_ino for file in self._files}
@@ -130,13 +132,9 @@ class LogFile:
             file.start_over()
             data = file.read_new_bytes() or b""
         now = self._now()
-        if file.starts_anew and now > file.may_repeat_until:
-            file.replaced_after = self._until
-        if file.starts_anew or (file.may_be_refilled and data.count(b"\n") >= _REWRITE_LINES):
-            file.may_repeat_until = now + _REWRITE_TIME
-        file.may_be_refilled = not data and (file.starts_anew or file.may_be_refilled)
-        file.starts_anew = False
-        file.grew_at = now if data else file.grew_at
+        if file.starts_anew:
+            self._known.start_file()
+        file.note_reading(data, self._until, now)
 
         # A line that is unknown may still be a copy, of one that came just before the file started anew.
         earliest = file.replaced_after if now <= file.may_repeat_until else self._until
@@ -144,16 +142,14 @@ class LogFile:
         if entries and file.starts_in_line:
             file.starts_in_line = False
             first = entries.pop(0)
-            self._known.append(hash(first.text))
+            self._known.add([first.text])
             gaps.append(Gap(first.earliest, first.latest, _("una línea de {path} quedó cortada", path=self._path.name)))
         if entries and entries[0].latest <= file.may_repeat_until:
-            new_entries = self._drop_known(entries, file.may_repeat_until)
+            new_entries = self._drop_copies(entries, file, is_block=len(data) >= _COPY_BLOCK)
             if len(new_entries) < len(entries):
                 gaps.append(self._make_gap(entries[0].earliest))
-            ends_with_old_line = entries[-1] not in new_entries[-1:]
-            file.may_be_refilled = ends_with_old_line and len(data) >= _COPY_BLOCK
             entries = new_entries
-        self._known.extend(hash(entry.text) for entry in entries)
+        self._known.add(entry.text for entry in entries)
         if data and (line := file.lines.unfinished) and self._is_repeated(line, file):
             gaps.append(self._make_gap(line.earliest))
 
@@ -162,20 +158,30 @@ class LogFile:
             gaps += self._give_up_line(file)
         return entries
 
+    def _drop_copies(self, entries: list[Entry], file: "_OpenFile", *, is_block: bool) -> list[Entry]:
+        """Return the first lines of a file that has started anew, without those that may be old."""
+        texts = [entry.text for entry in entries]
+        # A rotation by renaming copies nothing, as a rule. Its next line counts even if it repeats the last one.
+        if file.follows_rename:
+            file.follows_rename = False
+            if not (is_block or (len(texts) >= _COPY_LINES and self._known.ends_with_any(texts))):
+                file.may_repeat_until = -1
+                return entries
+        are_known = self._known.find(texts, in_any_file=is_block)
+        file.may_be_refilled = is_block and are_known[-1]
+        pairs = zip(entries, are_known, strict=True)
+        return [line for line, is_known in pairs if line.latest > file.may_repeat_until or not is_known]
+
     def _give_up_line(self, file: "_OpenFile") -> list[Gap]:
         """Return a gap for the unfinished line of a file that is gone, since nothing will show whether it was whole."""
         line = file.lines.unfinished
         if line is None or self._is_repeated(line, file):
             return []
-        self._known.append(hash(line.text))
+        self._known.add([line.text])
         return [self._make_gap(line.earliest)]
 
-    def _drop_known(self, entries: Sequence[Entry], until: int) -> list[Entry]:
-        are_known = np.isin([hash(entry.text) for entry in entries], self._known)
-        return [line for line, is_known in zip(entries, are_known, strict=True) if line.latest > until or not is_known]
-
     def _is_repeated(self, line: Entry, file: "_OpenFile") -> bool:
-        return line.latest <= file.may_repeat_until and hash(line.text) in np.frombuffer(self._known, np.int64)
+        return line.latest <= file.may_repeat_until and not file.follows_rename and self._known.find([line.text])[0]
 
     def _get_unfinished(self) -> Entry | None:
         line = self._files[-1].lines.unfinished if self._files else None
@@ -183,6 +189,40 @@ class LogFile:
 
     def _make_gap(self, start: int) -> Gap:
         return Gap(start, self._now(), _("el archivo {path} se rotó, se vació o se recortó", path=self._path.name))
+
+
+class _KnownLines:
+    """The hashes of the lines so far, and which of them a file that starts anew may have kept.
+
+    A status file goes from `UP` to `DOWN` and back. The second file kept nothing of the first, so the third cannot.
+    """
+
+    def __init__(self) -> None:
+        self._hashes = array("q")
+        self._kept_from = 0
+        self._file_from = 0  # the current file's first new line
+        self._has_copies = False  # the current file has older lines too
+
+    def add(self, lines: Iterable[str]) -> None:
+        self._hashes.extend(map(hash, lines))
+
+    def start_file(self) -> None:
+        if len(self._hashes) > self._file_from and not self._has_copies:
+            self._kept_from = self._file_from
+        self._file_from = len(self._hashes)
+        self._has_copies = False
+
+    def find(self, lines: Sequence[str], *, in_any_file: bool = False) -> list[bool]:
+        """Return whether each line of the current file is known."""
+        if in_any_file:  # it may have been restored from a backup
+            self._kept_from = 0
+        hashes = np.frombuffer(self._hashes, np.int64)[self._kept_from :]
+        are_known: list[bool] = np.isin(list(map(hash, lines)), hashes).tolist()
+        self._has_copies |= any(are_known)
+        return are_known
+
+    def ends_with_any(self, lines: Iterable[str]) -> bool:
+        return not set(map(hash, lines)).isdisjoint(self._hashes[-_LAST_LINES:])
 
 
 class _OpenFile:
@@ -193,6 +233,7 @@ class _OpenFile:
         self._file = open_regular_file(path)
         self._history = history
         self.starts_anew = False  # it takes the place of what was read, and has not been read itself
+        self.follows_rename = False  # and what was read still exists under another name
         self.replaced_after = 0  # the last reading before that
         self.may_repeat_until = -1  # lines up to this time may be old ones
         self.may_be_refilled = False  # so may its next lines, if many come at once
@@ -216,6 +257,18 @@ class _OpenFile:
         self._seek_start()
         self.starts_in_line |= was_in_line
         self.starts_anew = True
+        self.follows_rename = False
+
+    def note_reading(self, data: bytes, previous_reading: int, now: int) -> None:
+        """Update the period in which its lines may be old ones."""
+        if self.starts_anew and now > self.may_repeat_until:
+            self.replaced_after = previous_reading
+        if self.starts_anew or (self.may_be_refilled and data.count(b"\n") >= _COPY_LINES):
+            self.may_repeat_until = now + _REWRITE_TIME
+        self.may_be_refilled = not data and (self.starts_anew or self.may_be_refilled)
+        self.starts_anew = False
+        if data:
+            self.grew_at = now
 
     def read_new_bytes(self) -> bytes | None:
         """Return the next bytes; None if those before them have changed. Raises OSError."""
@@ -247,6 +300,9 @@ class _OpenFile:
             self.lines.unfinished = Entry(unfinished, now, now)
             self.replaced_after = self.may_repeat_until = now
             yield [unfinished]
+
+    def has_name(self) -> bool:
+        return os.fstat(self._file.fileno()).st_nlink > 0
 
     def read_mtime(self) -> int:
         return os.fstat(self._file.fileno()).st_mtime_ns

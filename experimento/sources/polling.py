@@ -15,6 +15,8 @@ class Listing(NamedTuple):
 
     entries: Sequence[str]
     unfinished: str = ""  # a last line without an ending
+    is_tail: bool = False  # the last lines of a longer text
+    is_full: bool = False  # so many that each new line pushes an old one out
 
 
 class PolledSource:
@@ -27,6 +29,8 @@ class PolledSource:
         self._now = now
         self._until = now()
         self._previous: Counter[str] | None = None
+        self._previous_texts: Sequence[str] = ()
+        self._uniform_since: int | None = None  # a full tail has had only equal lines since then
         self._unfinished: Entry | None = None
         self._earlier_line: Entry | None = None  # the unfinished line from before the first reading
 
@@ -35,6 +39,7 @@ class PolledSource:
         listing = self._fetch()
         self._until = started
         self._previous = Counter(listing.entries)
+        self._previous_texts = listing.entries
         if not listing.unfinished:
             return list(listing.entries)
         self._unfinished = self._earlier_line = Entry(listing.unfinished, started, started)
@@ -56,8 +61,18 @@ class PolledSource:
         # `tail -n 20` shows no sign of the lines that passed through it between two readings.
         has_moved_on = self._previous and self._previous.keys().isdisjoint(counts)
         gaps = [Gap(since, now, _("una lectura no conserva nada de la anterior"))] if has_moved_on else []
-        new_texts = [] if counts == self._previous else _list_last(listing.entries, counts - self._previous)
+        if listing.is_full and len(counts) == 1:
+            self._uniform_since = self._uniform_since or since
+            gaps.append(
+                Gap(self._uniform_since, now, _("todas las líneas de «tail» son iguales: una nueva no se nota"))
+            )
+        else:
+            self._uniform_since = None
+        new_texts = _list_appended(self._previous_texts, listing.entries) if listing.is_tail else None
+        if new_texts is None:
+            new_texts = [] if counts == self._previous else _list_last(listing.entries, counts - self._previous)
         self._previous = counts
+        self._previous_texts = listing.entries
         entries = [Entry(text, since, now) for text in new_texts]
 
         waiting = self._unfinished
@@ -71,6 +86,18 @@ class PolledSource:
 
     def _get_unfinished(self) -> Entry | None:
         return None if self._unfinished is self._earlier_line else self._unfinished
+
+
+def _list_appended(previous: Sequence[str], texts: Sequence[str]) -> list[str] | None:
+    """Return what follows the longest end of `previous` with which `texts` begins; None if it begins with none.
+
+    From `DOWN UP DOWN UP` to `UP DOWN UP DOWN`, no count has changed, and yet the last line is new.
+    """
+    for start, text in enumerate(previous):
+        kept = len(previous) - start
+        if texts and text == texts[0] and previous[start:] == texts[:kept]:
+            return list(texts[kept:])
+    return None
 
 
 def _list_last(texts: Sequence[str], counts: Counter[str]) -> list[str]:

@@ -36,6 +36,7 @@ _FORMS: tuple[_Form, ...] = (*TEXT_FORMS, uuid_bytes)
 _SQLITE_HEADER = 100  # bytes, with a counter of the commits
 _SQLITE_STEPS = 1_000_000  # of a query, between two looks at the clock
 _IN_IDS = re.compile(r"\bIN\s*(?::ids\b|\(\s*:ids\s*\))", re.IGNORECASE)
+_LIMIT = re.compile(r"\s(?:LIMIT\s+\d+|FETCH\s+FIRST\s+\d+\s+ROWS\s+ONLY)\s*;?\s*$", re.IGNORECASE)
 # As SQLite, PostgreSQL, MySQL, SQL Server and Oracle report it.
 _NO_TABLE = re.compile(r"no such table|\b(?:42P01|42S02|ORA-00942)\b|\(1146,")
 # SQLAlchemy ends a password at its first `@`.
@@ -61,7 +62,7 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
     def select(connection: Any) -> list[Row]:
         from sqlalchemy import text  # noqa: PLC0415 a tenth of a second
 
-        return list(map(tuple, connection.execute(text(_IN_IDS.sub(" IS NOT NULL", query)))))
+        return list(map(tuple, connection.execute(text(_drop_ids(query)))))
 
     try:
         if during_load:
@@ -69,6 +70,11 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
         return read_database(database, folder, select)
     except MissingTable:
         return []
+
+
+def _drop_ids(query: str) -> str:
+    """Return a query for every id. A limit that suits one batch of ids would hide most of them."""
+    return _LIMIT.sub("", _IN_IDS.sub(" IS NOT NULL", query)) if _IN_IDS.search(query) else query
 
 
 class IdQuery:

@@ -8,7 +8,7 @@ from experimento.faults.observers import SHOWN, ReportedState
 from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
 from experimento.faults.observers.observer import BLIND, StateObserver
 from experimento.faults.pairing import Arrival
-from experimento.sources import Clock, Entry, Gap
+from experimento.sources import Clock, Entry, Gap, add_gaps
 from experimento.sources.lines import LinePattern
 
 # Characters in one reading. The smallest usual buffer has 4,096 bytes, of which UTF-16 leaves fewer.
@@ -57,7 +57,7 @@ class LogObserver:
             self._last_line = entry.text
             for events in self.matches:
                 events.add(entry, is_in_bulk=self._is_in_bulk)
-        self._gaps += reading.gaps
+        add_gaps(self._gaps, reading.gaps)
         self.until = reading.until
 
         line = reading.unfinished

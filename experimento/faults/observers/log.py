@@ -157,12 +157,17 @@ class MonitorLog:
         self._now = now
         self._gaps: list[Gap] = []
         self._earlier = log.read_earlier(_EARLIER_LINES)
-        self._taken_line: Entry | None = None  # the unfinished line, once it has counted as whole
+        self._waiting_line: Entry | None = None  # the unfinished line
+        self._taken_line: Entry | None = None  # that line, once it has counted as whole
 
     def read(self) -> list[MonitorReport]:
         """Raises SlowPattern."""
         reading = self.log.read()
         entries = [entry for entry in reading.entries if entry != self._taken_line]
+        waiting = self._waiting_line
+        if waiting and reading.gaps and waiting not in (self._taken_line, reading.unfinished, *entries):
+            entries.insert(0, waiting)  # a status file without an ending was written anew
+        self._waiting_line = reading.unfinished
         self.until = reading.until
         if (line := reading.unfinished) and line != self._taken_line:
             if self._now() - line.latest >= LINE_PATIENCE:

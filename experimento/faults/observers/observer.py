@@ -7,7 +7,7 @@ from comun.secrets import mask
 from experimento.faults.observers import CERTAIN, MonitorReport, MonitorView, ReportedState
 from experimento.faults.observers.log import MonitorLog
 from experimento.runs.detection import Obstacle
-from experimento.sources import Gap
+from experimento.sources import Gap, add_gaps
 
 BLIND = 1_000_000  # microseconds; a shorter failure to read, such as a log rotation, only lowers the resolution
 
@@ -64,15 +64,13 @@ class StateObserver:
             (mask(reading.text) or "?" for reading in readings if reading.state is ReportedState.UNREADABLE), ""
         )
         if (cause := problem or self.problem) and at - self.read_at > BLIND:
-            if self.gaps and self.gaps[-1].start == self.read_at:
-                self.gaps.pop()
-            self.gaps.append(Gap(self.read_at, at, cause))
+            add_gaps(self.gaps, [Gap(self.read_at, at, cause)])
         self.problem = problem
         if not problem:
             self.read_at = self.until = started
             self._has_read = True
         if isinstance(self._source, MonitorLog):
-            self.gaps += self._source.take_gaps()
+            add_gaps(self.gaps, self._source.take_gaps())
             self.until = self._source.until
             self.last_text = self.last_text or self._source.absence
 

@@ -52,6 +52,7 @@ from experimento.system.reading import System
 _SAMPLES = 20  # examples kept per kind of finding
 _MAX_REASONS = 5  # most frequent causes of unknown requests to report
 _POLL_INTERVAL = 0.5  # seconds between `known_as` queries for unmapped ids
+_WAIT_AFTER_INTERRUPT = 3.0  # seconds
 _FINDINGS = {Outcome.LOST: "lost", Outcome.EFFECT_TWICE: "duplicated"}
 
 
@@ -91,7 +92,11 @@ class ApplicationEvidence:
         if self.system.tables.app is None and not self.system.tables.witness:
             return {}  # the client's records are the only evidence
         with suppress(UnreadableRun):
-            self.started = records.read_plan(folder).get("started", 0) / 1e6
+            plan = records.read_plan(folder)
+            self.started = plan.get("started", 0) / 1e6
+            if self.watch and plan.get("interrupted"):  # a dead worker would keep the user waiting
+                longest = min(longest, _WAIT_AFTER_INTERRUPT)
+                self.watch.cut_short()
         try:
             return self._gather(folder, ids, longest, console)
         except (ConfigurationError, StoreUnavailable) as exc:
@@ -115,6 +120,8 @@ class ApplicationEvidence:
             if timer:
                 wait = 0.0 if has_journals(self.system) else longest
                 timer.wait_for_work(wait, show_pending, lambda: interrupt.asked)
+                if interrupt.asked:
+                    timer.cut_short()
             names = self.known_as(ids, max(0.0, deadline - time.monotonic()), lambda: interrupt.asked)
             wait = max(0.0, deadline - time.monotonic())
             account = self.account(names.values(), wait, waiting=show_progress, is_stopped=lambda: interrupt.asked)

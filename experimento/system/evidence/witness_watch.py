@@ -30,6 +30,8 @@ from experimento.system.reading import System
 _PAUSE = 0.05  # seconds between two readings, at least
 _CPU_PAUSE = 4  # times a reading's CPU time, so that a long list does not slow the load in this process
 _LONGEST_REST = 1.0  # seconds; a slow source rests for as long as it took, up to this
+_UNTIMED_PAUSE = 0.5  # seconds between readings that only look for dropped entries; less in a load's first moments
+_UNTIMED_REST = 10  # times such a reading's duration, at least
 _QUIET_WAIT = 2.0  # seconds before the load, after which the user learns what it waits for
 _EARLIER_TIMEOUT = TIMEOUT + 1  # seconds; a source that has its own limit names the cause first
 _PATIENCE = 5.0  # seconds to wait for a reading that is under way at the end
@@ -77,7 +79,7 @@ class _UrlDuringLoad(EffectSource):
 
 
 class WitnessPoller:
-    """Read one witness before the load, and then again and again if it is a file or the work is timed.
+    """Read one witness before the load, and then again and again. A URL is only read again if the work is timed.
 
     Only its thread touches `sightings` until it has stopped.
     """
@@ -97,6 +99,7 @@ class WitnessPoller:
         self._translate = sources.make_id_translator(system, during_load=True)
         self._names: dict[str, str] = {}  # request → its id in the witness, by `known_as`
         self._confirmed = set[str]()  # the ids in the witness whose work has ended
+        self._ended = set[str]()  # their requests, in an untimed run
         self._on_last_line: str | None = None  # the request that has ended only if an unfinished line stays as it is
         self._source = self._make_source(system)
         if isinstance(self._source, FileWitness):
@@ -108,7 +111,7 @@ class WitnessPoller:
         self._has_other_ids = request.known_as is not None
         are_ids_ours = request.id is None and not self._has_other_ids
         self._should_ask_ahead = witness.kind == "url" and not (are_ids_ours or self._has_other_ids)
-        self._confirmed_ahead: dict[str, int] = {}  # id → when the URL confirmed it
+        self._confirmed_ahead: dict[str, int] = {}  # canonical id → when it was confirmed without being asked for
         if are_ids_ours or witness.kind == "url" or sources.reads_states(witness):
             self.tally.skip_earlier()
 
@@ -128,7 +131,9 @@ class WitnessPoller:
         """Return the effects of this run, after its load. `intended` has the time of each request."""
         if self.refusal:
             raise self.refusal
-        if any(intended.get(name, 0) > time for name, time in self._confirmed_ahead.items()):
+        names = dict(self._names) if self._has_other_ids else {request: request for request in intended}
+        times = {canonical(name): intended[request] for request, name in names.items()}
+        if any(time > self._confirmed_ahead.get(key, time) for key, time in times.items()):
             return Effects(doubt=_("confirmó ids antes de que se pidieran, y no se sabe qué es nuevo"), counts=False)
 
         def read_unconfirmed(ids: Collection[str]) -> Mapping[str, int]:
@@ -138,8 +143,6 @@ class WitnessPoller:
             effects.update(dict.fromkeys(self._confirmed.intersection(ids), self.witness.times))
             return effects
 
-        names = self._names if self._has_other_ids else {request: request for request in intended}
-        times = {canonical(name): intended[request] for request, name in names.items()}
         effects = self.tally.count(read_unconfirmed if self.witness.kind == "url" else read_effects, ids, times)
         if self.sightings.may_be_buffered and self.witness.kind in _TEXT_KINDS:
             effects.doubt = effects.doubt or _("lo que falta puede haberse quedado en un búfer")
@@ -158,6 +161,7 @@ class WitnessPoller:
 
     def _poll(self) -> None:
         pause = 0.0
+        untimed_pause = _PAUSE
         while not self.stopping.wait(pause):
             cpu_before = time.thread_time()
             start = self._now()
@@ -173,6 +177,9 @@ class WitnessPoller:
                 self.is_ready.set()
             rest = 0.0 if self.witness.kind == "url" else min(_LONGEST_REST, (self._now() - start) / 1e6)
             pause = _PAUSE if is_first else max(_PAUSE, rest, _CPU_PAUSE * (time.thread_time() - cpu_before))
+            if not (self._is_timed or is_first or self.witness.kind == "file") and self.sightings.intended:
+                untimed_pause = min(_UNTIMED_PAUSE, 1.5 * untimed_pause)
+                pause = max(untimed_pause, _UNTIMED_REST * (self._now() - start) / 1e6)
 
     def _read_witness(self) -> None:
         if not self.tally.knows_earlier:  # if this fails before the load, the first reading that succeeds stands for it
@@ -191,6 +198,14 @@ class WitnessPoller:
             self._has_answered = True
         elif self.witness.kind == "file":  # it may be rotated before the end
             self.tally.poll(())
+        elif not (self._is_timed or self.witness.kind == "url" or sources.reads_states(self.witness)):
+            self._read_untimed()
+
+    def _read_untimed(self) -> None:
+        """Note the effects so far: `tail`, or a capped list, has dropped most of them by the end of the run."""
+        if requests := [request for request in self.sightings.intended if request not in self._ended]:
+            has_ended = self._check_requests(requests)
+            self._ended.update(filter(has_ended.get, requests))
 
     def _ask_ahead(self, request: str) -> None:
         """Ask a URL, which cannot list its earlier effects, about serial numbers that the run has yet to get."""
@@ -206,6 +221,7 @@ class WitnessPoller:
         # It takes all the ids to tell which column of a list has them.
         asked = self._names if self.witness.kind in _TEXT_KINDS else names
         effects = self.tally.poll(list(asked.values()))
+        self._confirmed_ahead = dict.fromkeys(self.tally.unasked, self._now()) | self._confirmed_ahead
         has_ended = dict.fromkeys(requests, False)
         if self._on_last_line and effects.unfinished != (key := canonical(self._names[self._on_last_line])):
             if effects[key] < self.witness.times:
@@ -218,7 +234,7 @@ class WitnessPoller:
             elif effects[key] >= self.witness.times:
                 has_ended[request] = True
                 self._confirmed.add(name)
-                if key == effects.unfinished and effects[key] == self.witness.times:
+                if self._is_timed and key == effects.unfinished and effects[key] == self.witness.times:
                     self._on_last_line = request
         return has_ended
 
@@ -275,6 +291,11 @@ class WitnessWatch:
         for poller in self._pollers:
             poller.thread.join(_PATIENCE)
             poller.take_arrivals()
+
+    def cut_short(self) -> None:
+        """Take no missing effect for a loss, since the wait for it was interrupted."""
+        for poller in self._pollers:
+            poller.tally.doubt = poller.tally.doubt or _("la espera se interrumpió")
 
     def close(self) -> None:
         for poller in self._pollers:

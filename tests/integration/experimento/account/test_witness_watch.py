@@ -273,6 +273,48 @@ def test_a_command_that_drops_ids_proves_no_loss_and_repeats_nothing(tmp_path):
         assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "2": 1}, {"3"})
 
 
+def test_an_untimed_run_keeps_what_a_tail_has_shown(tmp_path):
+    (tmp_path / "done.log").touch()
+    system = write_system(tmp_path, "command = 'tail -n 1 done.log'", THEIR_IDS)
+    with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
+        append("{}\n")(tmp_path, "1")
+        wait_until(lambda: watch._pollers[0]._ended, 5)
+        append("{}\n")(tmp_path, "2\n3")
+
+        assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "3": 1}, {"2"})
+
+
+def test_ids_that_appear_before_their_requests_prove_nothing(tmp_path):
+    system = write_system(tmp_path, "command = 'cat done.log | sort'", THEIR_IDS)
+    with watch_jobs(system, "1") as (watch, _sightings):
+        append("{}\n")(tmp_path, "1\n2")  # yesterday's file, which the first reading could not open
+        wait_until(lambda: watch._pollers[0]._ended, 5)
+        watch.add_record(Record("2", now(), now(), now(), RequestOutcome.ACCEPTED, 202))
+        effects = read_final_effects(watch, system, ["1", "2"])
+
+    assert (effects, bool(effects.doubt)) == ({}, True)
+
+
+def test_a_log_that_was_renamed_and_not_created_again_still_shows_a_loss(tmp_path):
+    system = write_system(tmp_path, LOG)
+    with watch_jobs(system, "1", "2") as (watch, sightings):
+        append("done {}\n")(tmp_path, "2")
+        wait_until(lambda: "2" not in sightings.pending, 5)
+        (tmp_path / "done.log").rename(tmp_path / "old")
+        effects = read_final_effects(watch, system, ["1", "2"])
+
+    assert (effects, effects.doubt, effects.unanswered) == ({"2": 1}, "", {})
+
+
+def test_an_interrupted_wait_proves_no_loss(tmp_path):
+    system = write_system(tmp_path, LOG)
+    with watch_jobs(system, "1", "2") as (watch, _sightings):
+        append("done {}\n")(tmp_path, "2")
+        watch.cut_short()
+
+        assert count_effects(watch, system, ["1", "2"]) == ({"2": 1}, {"1"})
+
+
 def test_a_slow_pattern_is_refused_by_name(tmp_path):
     system = write_system(tmp_path, "file = 'done.log'\nline = '^((a|aa)+)$'")
     with watch_jobs(system, "1") as (watch, _sightings):

@@ -6,6 +6,7 @@ from contextlib import closing
 import pytest
 
 from comun import store
+from comun.errors import ConfigurationError
 from experimento.account import tally
 from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.sources.command import EndingCommand, FollowedCommand
@@ -196,6 +197,61 @@ def test_an_emptied_log_keeps_counting_lines_with_the_same_text(tmp_path):
             source.read()
             writer.time += 500_000
     assert seen == {"alarm": 5}
+
+
+@pytest.mark.parametrize(
+    ("restart", "lines"),
+    [("rename", ["done 26", "done 26", "done 26"]), ("empty", ["UP", "DOWN", "UP"]), ("delete", ["UP", "DOWN", "UP"])],
+)
+def test_a_known_line_is_new_in_a_file_that_cannot_be_a_copy(tmp_path, restart, lines):
+    writer = FileWriter(tmp_path, 0)
+    seen = []
+    with closing(open_file(writer)) as source:
+        list(source.read_earlier())
+        for line in lines:
+            writer.write(line)
+            seen += [entry.text for entry in source.read().entries]
+            getattr(writer, restart)()
+    assert seen == lines
+
+
+def test_the_end_of_a_renamed_file_does_not_count_again_in_the_new_one(tmp_path):
+    writer = FileWriter(tmp_path, 0)
+    for _line in range(30):
+        writer.write()
+    with closing(open_file(writer)) as source:
+        lines = list(source.read_earlier())
+        writer.rename()
+        writer.path.write_text("\n".join([*lines[-5:], "new", ""]))
+        assert [entry.text for entry in source.read().entries] == ["new"]
+
+
+@pytest.mark.parametrize("texts", [["DOWN", "UP"] * 4, ["alarm"] * 8])
+def test_a_full_tail_shows_each_new_line_or_a_gap(tmp_path, texts):
+    writer = FileWriter(tmp_path, 0)
+    writer.path.touch()
+    source = PolledSource(EndingCommand("tail -n 4 done.log", tmp_path, "tail", lists_errors=True).fetch, writer.now)
+    source.read_earlier()
+    for text in texts:
+        writer.write(text)
+        reading = source.read()
+        is_in_gap = any(gap.overlaps(writer.record[-1][1], writer.record[-1][1]) for gap in reading.gaps)
+        assert [entry.text for entry in reading.entries] == [text] or (is_in_gap and text == "alarm")
+
+
+def test_a_grep_without_a_match_lists_nothing(tmp_path):
+    (tmp_path / "done.log").touch()
+    assert CommandWitness("grep . done.log", tmp_path)(["1"]) == {}
+    with pytest.raises(ConfigurationError, match=r"other\.log"):
+        CommandWitness("grep . other.log", tmp_path)(["1"])
+
+
+def test_the_limit_of_a_query_by_ids_hides_no_earlier_row(tmp_path):
+    writer = TableWriter(tmp_path, 0)
+    for _row in range(3):
+        writer.write()
+    witness = SqlWitness(writer.database, "SELECT id FROM done WHERE id IN :ids ORDER BY id DESC LIMIT 2;", tmp_path)
+    assert len(witness.read_earlier()) == 3
 
 
 @pytest.mark.slow
