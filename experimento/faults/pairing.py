@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import pairwise
+from math import inf
 from statistics import fmean, median
 from typing import NamedTuple
 
@@ -121,7 +122,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     for events in buffered_logs:
         _allow_for_buffer(events, alarms if events is faults else faults, rules)
         end = min(end, events[-1].at)
-    _allow_for_gaps(faults, alarms, rules, rules.until - rules.start if buffered_logs else timeout)
+    _allow_for_gaps(faults, alarms, rules, rules.until - rules.start if buffered_logs else timeout, is_by_id=is_by_id)
 
     faults = _select_counted(faults, rules.end)
     if is_by_id:
@@ -330,21 +331,38 @@ def _allow_for_buffer(buffered: Sequence[LogEvent], others: Sequence[LogEvent], 
     _excuse_until_pair(pending[::-1], Standing.UNSURE if may_have_stopped else Standing.IGNORED)
 
 
-def _allow_for_gaps(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> None:
+def _allow_for_gaps(
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int, *, is_by_id: bool
+) -> None:
     """Doubt each fault or alarm whose partner may be in a gap of the other log.
 
     An alarm that a moment's gap hid was about as quick as the others. If they take 0.1 s, it hid none of 5 s earlier.
     """
     lags = [abs(fault.answer.at - fault.last_at) for fault in faults if fault.answer]
     usual_reach = min(timeout, 2 * (max(lags) + _LEAD)) if len(lags) >= _LEAST_PAIRS else timeout
+    fault_times = [fault.at for fault in faults]
+    neighbours = enumerate(pairwise([*fault_times, inf]))
+    pauses = [index for index, (earlier, later) in neighbours if later - earlier > timeout + _LEAD]
     for events, gaps in ((faults, rules.alarm_gaps), (alarms, rules.fault_gaps)):
         alone = _select(events, Standing.ALONE)
         for gap in gaps:
             reach = timeout if gap.end - gap.start > SECOND else usual_reach
+            end = gap.end if is_by_id else _find_end_of_shift(fault_times, pauses, gap.end, timeout)
             for event in alone:
-                if gap.overlaps(event.line.after - reach, event.last_at + reach):
+                if gap.start - reach <= event.last_at and event.line.after <= end + reach:
                     event.standing = Standing.UNSURE
                     event.gap = gap
+
+
+def _find_end_of_shift(fault_times: Sequence[int], pauses: Sequence[int], gap_end: int, timeout: int) -> int:
+    """Return until when a line that is missing may shift the pairs: each alarm goes to a neighbour, up to a pause.
+
+    `pauses` has the index of each fault that no other follows closely.
+    """
+    following = bisect_left(fault_times, gap_end)
+    if following == len(fault_times) or fault_times[following] > gap_end + timeout + _LEAD:
+        return gap_end
+    return fault_times[pauses[bisect_left(pauses, following)]]
 
 
 def _excuse_until_pair(events: Sequence[LogEvent], standing: Standing) -> None:

@@ -300,6 +300,8 @@ class Repeater:
         latest = [
             repetition["failure"]["obstacle"] for repetition in self._observations["repetitions"][-_MOST_UNOBSERVED:]
         ]
+        if latest[-1] and self._observer.absence:  # not even a fault made the monitor create its log
+            return {"code": "unreadable", "detail": self._observer.absence}
         return latest[-1] if len(latest) == _MOST_UNOBSERVED and all(latest) else None
 
     def _poll_until(self, condition: Callable[[], bool], deadline: int | None = None) -> bool:

@@ -11,7 +11,7 @@ from queue import Empty, Full, Queue
 from typing import IO
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.language import _
+from comun.i18n.language import _, joined
 from comun.inputs.text_reader import LIST_LIMIT, MIB, TooLarge
 from comun.reasons import describe_error
 from comun.shell import end_command, mask_output, start_command
@@ -30,6 +30,14 @@ _PAUSE = 0.005  # seconds
 _TAIL = re.compile(r"\btail\b(?:[ =]+(?:-n|--lines|-)?[ =]*(?P<lines>\d+))?", re.IGNORECASE)  # also `--tail`, `-Tail`
 _TAIL_LINES = 10  # by default
 _GREP = re.compile(r"\b(?:[efz]?grep|findstr)\b")
+# As the usual tools and databases say it, in English and in Spanish.
+_NOT_THERE = re.compile(
+    r"no such (file|table)|(does not|doesn't|no) exist|cannot find (the )?(file|path)|no puede encontrar", re.IGNORECASE
+)
+
+
+class MissingInput(ConfigurationError):
+    """Raised when a command prints nothing and fails because a file or a table does not exist."""
 
 
 class _Pipe:
@@ -143,7 +151,8 @@ class EndingCommand:
             lines, unfinished = LineSplitter().split(bytes(last_words), is_last=True)
             last_line = unfinished or "".join(lines[-1:])
             if output or not _has_found_nothing(self._command, code, last_line):
-                raise ConfigurationError(_describe_exit(self._name, code, last_line))
+                is_missing = not output and any(map(_NOT_THERE.search, [*lines, unfinished]))
+                raise (MissingInput if is_missing else ConfigurationError)(_describe_exit(self._name, code, last_line))
         return bytes(output)
 
 
@@ -219,7 +228,7 @@ class FollowedCommand:
     def _explain_exit(self, code: int) -> str:
         why = _describe_exit(self._name, code, self._last_line)
         if _has_found_nothing(self._command, code, self._last_line):
-            return f"{why}; {_('si solo es que aún no hay coincidencias, añádale «|| exit 0», o use «log»')}"
+            return joined(why, "; ", _("si solo es que aún no hay coincidencias, añádale «|| exit 0», o use «log»"))
         return why
 
 

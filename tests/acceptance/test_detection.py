@@ -117,12 +117,12 @@ def test_measured_detection_times_agree_with_the_period_and_threshold(terminal, 
     assert (again.returncode, "hacen falta 72 repeticiones" in again.stdout) == (Exit.INCONCLUSIVE, True)
 
 
-def test_a_missing_log_is_named_and_nothing_is_injected(terminal, service):
-    file = describe(service, FAULT + LOG.replace("monitor.log", "other.log"))
-    done = terminal.experimento("faults", "run", "crash", "--experiment", file, "--require", "detection_p95<5s")
+def test_a_log_that_is_still_missing_after_one_fault_is_named(terminal, service):
+    file = describe(service, FAULT + LOG.replace("monitor.log", "other.log").replace("60s", "1s"))
+    done = terminal.experimento("faults", "run", "crash", "--experiment", file, "--require", "misses==0")
     assert done.returncode == Exit.INCONCLUSIVE, done.stdout
     assert "other.log" in done.stdout
-    assert not service.monitor.reports
+    assert len(service.monitor.reports) == 1
 
 
 def test_a_failed_injection_is_reported_and_undone(terminal, service):

@@ -15,7 +15,7 @@ from comun.i18n.language import _
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, list_lines, stream_lines
 from comun.reasons import describe_error
-from experimento.sources.command import TIMEOUT, EndingCommand
+from experimento.sources.command import TIMEOUT, EndingCommand, MissingInput
 from experimento.sources.effects import Effects, EffectSource, WitnessReader
 from experimento.sources.file import open_regular_file
 from experimento.sources.lines import LinePattern
@@ -34,7 +34,10 @@ class CommandWitness(EffectSource):
         return self._run()(ids)
 
     def read_earlier(self) -> WitnessReader:
-        return self._run()
+        try:
+            return self._run()
+        except MissingInput:  # the first effect will create it
+            return lambda _ids: {}
 
     def close(self) -> None:
         self._command.close()

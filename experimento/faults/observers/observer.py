@@ -45,6 +45,7 @@ class StateObserver:
         self.has_said_up = False
         self.is_live = False  # the source has had new content since the first reading
         self.problem = ""  # why the last reading failed
+        self.absence = ""  # the error of a log that does not exist
         self.last_text = self.down_text = ""
         self.gaps: list[Gap] = []  # the periods in which a report may have been missed
         self._source = source
@@ -72,7 +73,8 @@ class StateObserver:
         if isinstance(self._source, MonitorLog):
             add_gaps(self.gaps, self._source.take_gaps())
             self.until = self._source.until
-            self.last_text = self.last_text or self._source.absence
+            self.absence = self._source.absence
+            self.last_text = self.last_text or self.absence
 
     def keep_baseline(self) -> None:
         """Remember the current reading as the one of a healthy component."""

@@ -99,6 +99,7 @@ def read_final_effects(watch, system, ids):
         (LIST, "", rewrite(json.dumps)),
         (LIST, "", rewrite("\n".join)),
         (COMMAND, "1\n", append("{}\n")),
+        (COMMAND, "", append("{}\n")),  # its file appears late
         (SQL, "", insert),  # the database appears late
         (f"{SQL}\n{KNOWN_AS}", "", lambda folder, job: insert(folder, job, offset=1)),
         ("result_backend = 'file://.'", "", store_result),
@@ -198,7 +199,7 @@ def test_a_url_that_confirms_a_job_before_its_request_proves_nothing(tmp_path):
     ("rest", "expected"), [(THEIR_IDS, ({"2": 1}, {"1", "3"})), ("", ({"1": 1, "2": 1}, set()))], ids=["theirs", "ours"]
 )
 def test_after_a_failed_first_reading_only_later_effects_count_unless_the_ids_are_ours(tmp_path, rest, expected):
-    system = write_system(tmp_path, COMMAND, rest)
+    system = write_system(tmp_path, "command = 'cat done.log 2>/dev/null'", rest)
     with closing(make_witness_watch(system, (), now)) as watch:
         watch.start()
         rewrite("{0[0]}\n".format)(tmp_path, "1")

@@ -30,19 +30,19 @@ def check_drawn_system(seed, monitor, folder):
     assert false_alarms != ("met" if system.false_alarms else "not_met")
     slow = sum(lag is None or lag >= 5 for lag in system.lags)
     assert detection != ("met" if slow >= 0.1 * len(system.lags) else "not_met")
+    may_look_copied = system.is_emptied and system.has_earlier_run  # a new line has the text of an old one
     if monitor == "random":
         assert "met" not in (misses, false_alarms, detection)
     if system.buffers:
         assert detection == "inconclusive"
     if monitor == "sound" and (system.has_ids or not system.buffers):
-        may_look_copied = system.is_emptied and system.has_earlier_run  # a new line has the text of an old one
         assert misses == "met"
         assert false_alarms == "met" or may_look_copied
         assert detection == "met" or system.buffers or slow
     if system.has_ids and not system.buffers:  # only the first second may be left out
         assert len(figures["repetitions"]) == pytest.approx(len(system.lags), abs=8)
         assert figures["misses"]["count"] == pytest.approx(system.missed, abs=8)
-        assert summary["verdict"] == ("met" if monitor == "sound" else "not_met")
+        assert summary["verdict"] == (false_alarms if monitor == "sound" else "not_met")
 
 
 @pytest.mark.parametrize("monitor", MONITORS)

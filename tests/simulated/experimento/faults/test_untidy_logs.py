@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from experimento.faults.pairing import SECOND, Arrival, PairingRules, drop_reprints, pair_lines
+from experimento.faults.pairing import SECOND, Arrival, PairingRules, Standing, drop_reprints, pair_lines
+from experimento.sources import Gap
 from tests.support.self_failing import SelfFailing
 
 
@@ -61,3 +62,11 @@ def test_an_id_that_is_logged_again_later_is_one_fault(has_ids):
     alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
     pairing = pair_lines(faults, alarms, PairingRules(0, 210 * SECOND, 230 * SECOND, has_ids))
     assert [fault.answer for fault in pairing.faults] == alarms
+
+
+def test_faults_that_a_gap_hid_leave_no_false_alarm_among_the_close_ones_that_follow():
+    alarms = [arrive(number / 10 + 0.01, "") for number in range(100, 200)]
+    faults = [arrive(number / 10, "") for number in range(100, 200) if not 120 <= number < 125]
+    gaps = [Gap(12 * SECOND, round(12.5 * SECOND), "rotated")]
+    pairing = pair_lines(faults, alarms, PairingRules(0, 30 * SECOND, 40 * SECOND, fault_gaps=gaps))
+    assert Standing.ALONE not in [alarm.standing for alarm in pairing.alarms]
