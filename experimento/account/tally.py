@@ -102,6 +102,8 @@ class Tally:
             # If it has kept everything, its present count is right: a line that was rewritten is no second effect.
             for key, times in seen.items():
                 effects[key] = max(effects.get(key, 0), times if has_forgotten else min(times, self._times))
+        if self._explain_gap(min(intended.values(), default=0), has_forgotten=has_forgotten):
+            effects.counts = False  # a second effect may have come and gone unseen
         effects.earlier = {name for name, key in keys.items() if earlier[key]}
         for name, key in keys.items():
             if effects.get(key, 0) >= self._times:

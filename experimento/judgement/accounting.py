@@ -84,7 +84,10 @@ def _translate_reason(reason: str) -> str:
 _ENDS_UNSEEN = N_("un testigo de efectos no ve cómo terminó cada tarea; hacen falta diarios o un backend de resultados")
 _BLIND_SPOTS = {
     "lost": N_("se perdió alguna tarea que no lleva el id de su petición; véase «diagnose --prove»"),
-    "duplicated": N_("los testigos no cuentan los efectos; añada diarios, o un testigo sql, file o command"),
+    "duplicated": N_(
+        "los testigos no cuentan los efectos, o descartan algunos; añada diarios, o un testigo sql, file o command "
+        "que los conserve todos"
+    ),
     "unexpected": N_(
         "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "
         "lleve su id y --settle cubra su plazo"

@@ -307,6 +307,20 @@ def test_a_log_that_was_renamed_and_not_created_again_still_shows_a_loss(tmp_pat
     assert (effects, effects.doubt, effects.unanswered) == ({"2": 1}, "", {})
 
 
+@pytest.mark.parametrize(("is_renamed", "shows_repeats"), [(True, True), (False, False)])
+def test_a_log_that_was_emptied_cannot_rule_out_a_second_effect(tmp_path, is_renamed, shows_repeats):
+    system = write_system(tmp_path, LOG)
+    with watch_jobs(system, "1", "2") as (watch, sightings):
+        append("done {}\n")(tmp_path, "1")
+        wait_until(lambda: "1" not in sightings.pending, 5)
+        if is_renamed:
+            (tmp_path / "done.log").rename(tmp_path / "old")
+        (tmp_path / "done.log").write_text("done 2\n")
+        effects = read_final_effects(watch, system, ["1", "2"])
+
+    assert (effects, effects.counts) == ({"1": 1, "2": 1}, shows_repeats)
+
+
 def test_an_interrupted_wait_proves_no_loss(tmp_path):
     system = write_system(tmp_path, LOG)
     with watch_jobs(system, "1", "2") as (watch, _sightings):
