@@ -79,6 +79,7 @@ class CombinedWitness:
     started: float = 0.0  # earliest start of a request absent from `journaled`, epoch seconds
     doubts: list[Doubt] = field(default_factory=list)  # from the latest call
     counts: bool = True  # whether any witness would show a second effect
+    counting: list[bool] = field(default_factory=list)  # the same for each of them
     is_task: Callable[[str], bool] = frozenset[str]().__contains__  # whether the journals have a task with this id
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like these, so the kind of id is right
     find_sole_tasks: Callable[[Collection[str]], Mapping[str, str]] | None = None  # request → its only task
@@ -94,7 +95,8 @@ class CombinedWitness:
             (name, times, self._query_witness(read_effects, ids, requested_ids))
             for name, times, read_effects in self.witnesses
         ]
-        self.counts = any(answer.counts for _name, _times, answer in answers)
+        self.counting = [answer.counts for _name, _times, answer in answers]
+        self.counts = any(self.counting)
         self.lacking = {}
         effects = Counter[str]()
         doubted_requests: dict[tuple[str, str], set[str]] = defaultdict(set)

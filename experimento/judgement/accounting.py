@@ -85,8 +85,9 @@ _ENDS_UNSEEN = N_("un testigo de efectos no ve cómo terminó cada tarea; hacen 
 _BLIND_SPOTS = {
     "lost": N_("se perdió alguna tarea que no lleva el id de su petición; véase «diagnose --prove»"),
     "duplicated": N_(
-        "los testigos no cuentan los efectos, o descartan algunos; añada diarios, o un testigo sql, file o command "
-        "que los conserve todos"
+        "ningún testigo mostraría un efecto repetido; hace falta uno que conserve una línea o una fila por cada "
+        'efecto, sin clave única en el id ni DISTINCT, como sql = "SELECT order_id FROM shipments WHERE order_id IN '
+        ':ids"'
     ),
     "unexpected": N_(
         "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "

@@ -62,7 +62,7 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
     def select(connection: Any) -> list[Row]:
         from sqlalchemy import text  # noqa: PLC0415 a tenth of a second
 
-        return list(map(tuple, connection.execute(text(_drop_ids(query)))))
+        return list(map(tuple, connection.execute(text(drop_ids(query)))))
 
     try:
         if during_load:
@@ -72,7 +72,7 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
         return []
 
 
-def _drop_ids(query: str) -> str:
+def drop_ids(query: str) -> str:
     """Return a query for every id. A limit that suits one batch of ids would hide most of them."""
     return _LIMIT.sub("", _IN_IDS.sub(" IS NOT NULL", query)) if _IN_IDS.search(query) else query
 

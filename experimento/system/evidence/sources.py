@@ -30,6 +30,17 @@ def reads_states(witness: Witness) -> bool:
     return bool(witness.result_backend or (witness.redis and witness.key.endswith(result_backend.KEY)))
 
 
+def can_repeat(witness: Witness, folder: Path) -> bool:
+    """Return whether a witness that counts effects could list an id twice. A unique key, for example, prevents that."""
+    if witness.kind not in ("sql", "command"):
+        return True
+    from experimento.sources import repeats  # noqa: PLC0415 slow to import
+
+    if witness.kind == "sql":
+        return repeats.can_query_repeat(witness.database, witness.sql, folder)
+    return repeats.can_command_repeat(witness.command)
+
+
 def make_backend_reader(witness: Witness, folder: Path, *, during_load: bool = False) -> result_backend.BackendReader:
     """Return the reader of a result backend. Raises ConfigurationError for a kind that cannot be read."""
     url = witness.result_backend or witness.redis
