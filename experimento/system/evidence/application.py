@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import compress
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +39,7 @@ from experimento.output.progress import ProgressBar
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
 from experimento.runs.records import Record, UnreadableRun
-from experimento.runs.trails import Trail
+from experimento.runs.trails import EndBounds, Trail
 from experimento.sources.effects import Effects, WitnessReader
 from experimento.supervision import event_log, fault_history, provenance
 from experimento.system.containers import list_containers
@@ -65,7 +66,7 @@ class ApplicationEvidence:
     lacking: Callable[[], Mapping[str, str]] = field(default=dict)  # request id → the witness that lacks it
     extra: Sequence[tuple[str, int, WitnessReader]] = ()  # extra witnesses: (name, effects per request, reader)
     started: float = 0.0  # when the first request was made, epoch seconds; 0: unknown
-    counts_effects: Callable[[], bool] = field(default=bool)  # whether a witness would show a second effect
+    list_counting: Callable[[], Sequence[bool]] = field(default=list)  # whether each witness of effects counts them
     aliases: Mapping[str, str] = field(default_factory=dict)  # the id of an independent task → its request
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like those that are asked about
     watch: WitnessWatch | None = None  # it has read the witnesses since before the load
@@ -108,7 +109,7 @@ class ApplicationEvidence:
 
     def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
         deadline = time.monotonic() + longest
-        timer = self.watch if self.watch and self.watch.is_timed else None
+        waits_for_witnesses = not has_journals(self.system)
         with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
 
             def show_pending(pending: int) -> None:
@@ -117,11 +118,10 @@ class ApplicationEvidence:
             def show_progress(account: Account) -> None:
                 show_pending(len(account.of(Outcome.UNDER_WAY)))
 
-            if timer:
-                wait = 0.0 if has_journals(self.system) else longest
-                timer.wait_for_work(wait, show_pending, lambda: interrupt.asked)
+            if self.watch and waits_for_witnesses:
+                self.watch.wait_for_work(longest, show_pending, lambda: interrupt.asked)
                 if interrupt.asked:
-                    timer.cut_short()
+                    self.watch.cut_short()
             names = self.known_as(ids, max(0.0, deadline - time.monotonic()), lambda: interrupt.asked)
             wait = max(0.0, deadline - time.monotonic())
             account = self.account(names.values(), wait, waiting=show_progress, is_stopped=lambda: interrupt.asked)
@@ -132,14 +132,18 @@ class ApplicationEvidence:
             [hop.name for hop in build_task_graph(account).hops]
         )
         times = collect_end_times(account, list(tasks))
-        watch = None if times else timer  # journals that appeared during the load are more precise
+        requests_by_id = {request_id: account.request(name) for request_id, name in names.items()}
+        done = {key: request for key, request in requests_by_id.items() if account.endings[request].fate.is_done}
+        # Journals are more precise than witnesses, but they may be old ones, or a worker may lack the agent.
+        untimed = [request_id for request_id, request in done.items() if request not in times]
+        watch = self.watch if untimed or (waits_for_witnesses and not times) else None
         hops = list(tasks.values()) if times or (self.system.tables.app and not watch) else []
         request_trails = {
-            request_id: _build_trail(account, account.request(name), times, len(hops))
-            for request_id, name in names.items()
+            request_id: _build_trail(account, request, times, len(hops))
+            for request_id, request in requests_by_id.items()
         }
-        done = [request_id for request_id, trail in request_trails.items() if trail.status is Status.AVAILABLE]
-        trails.write_trails(folder, request_trails, watch.bound_ends(done) if watch else None)
+        exact_ends = {key: EndBounds(*[times[request][-1]] * 2) for key, request in done.items() if request in times}
+        trails.write_trails(folder, request_trails, exact_ends | watch.bound_ends(untimed) if watch else None)
         requests = []
         with suppress(UnreadableRun):
             requests = records.read_records(folder)
@@ -264,7 +268,7 @@ class ApplicationEvidence:
                 effects.append((witness.title, witness.times, self._make_effects_reader(witness)))
         combined = CombinedWitness([*effects, *self.extra], started=self.started, has_baseline=self.has_baseline)
         self.lacking = lambda: combined.lacking
-        self.counts_effects = lambda: bool(combined.witnesses) and combined.counts
+        self.list_counting = lambda: combined.counting
         return combined if combined.witnesses else None, ResultBackends(backends) if backends else None
 
     def _reconcile_account(
@@ -314,8 +318,11 @@ class ApplicationEvidence:
         without_journal = counts.total() if tables.app is None else unseen
         lost = sum(task.stage.is_lost for task in self._list_independent_tasks(account))
         unchecked = {"lost": min(lost, counts.total())} if lost else {}
-        if tables.witness and not self.counts_effects():  # only a worker's journal would show a second run
-            unchecked["duplicated"] = unseen
+        of_effects = [witness for witness in tables.witness if not sources.reads_states(witness)]
+        counting = list(compress(of_effects, self.list_counting()))
+        if tables.witness and not any(sources.can_repeat(witness, self.system.folder) for witness in counting):
+            # Only a worker's journal shows a second run, and a unique key hides whether that repeated the work.
+            unchecked["duplicated"] = unseen + (counts[Outcome.STARTED_TWICE] if counting else 0)
         if not (has_results and has_effects):  # one source cannot contradict another
             unchecked["altered"] = without_journal if tables.witness else counts.total()
         if not has_results:  # an effect does not show how its task ended

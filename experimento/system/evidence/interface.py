@@ -8,7 +8,6 @@ from rich.console import Console
 
 from comun.config.settings import Settings
 from experimento.runs.events import Event
-from experimento.runs.latency import END_TO_END
 from experimento.stats.requirements import Requirement
 from experimento.system.evidence.suite_evidence import SuiteEvidence
 from experimento.system.reading import System
@@ -36,18 +35,12 @@ class EvidenceSource(Protocol):
 def make_witness_watch(
     system: System, requirements: Sequence[Requirement], now: Callable[[], int]
 ) -> "WitnessWatch | None":
-    """Return a watch if the system has witnesses. It times the work if that has a limit that only they can check."""
-    require = system.tables.require
-    limits = [wanted.value for wanted in requirements if wanted.subject == END_TO_END]
-    if "deadline" in require.model_fields_set:
-        limits.append(require.deadline * 1e6)
-    limits = limits or [wanted.value for wanted in requirements if wanted.of_outage]
+    """Return a watch if the system has witnesses."""
     if not system.tables.witness or system.is_suite:
         return None
-    from experimento.system.evidence.witness_watch import WitnessWatch, has_journals  # noqa: PLC0415 slow to import
+    from experimento.system.evidence.witness_watch import WitnessWatch, WorkLimits  # noqa: PLC0415 slow to import
 
-    is_timed = bool(limits) and not has_journals(system)
-    return WitnessWatch(system, round(max(limits)) if is_timed else None, now)
+    return WitnessWatch(system, WorkLimits.of(system, requirements), now)
 
 
 def make_evidence(system: System, settings: Settings, watch: "WitnessWatch | None" = None) -> EvidenceSource:

@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, NamedTuple, Self
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -18,11 +18,13 @@ from experimento.account.witnesses.lines import FileWitness
 from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.reader import Journals
 from experimento.output.terminal import echo
+from experimento.runs.latency import END_TO_END
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.trails import EndBounds
 from experimento.sources.command import TIMEOUT
 from experimento.sources.effects import Effects, EffectSource, WitnessReader
 from experimento.sources.lines import SlowPattern
+from experimento.stats.requirements import Requirement
 from experimento.system.evidence import sources
 from experimento.system.file.schema import Witness
 from experimento.system.reading import System
@@ -30,8 +32,9 @@ from experimento.system.reading import System
 _PAUSE = 0.05  # seconds between two readings, at least
 _CPU_PAUSE = 4  # times a reading's CPU time, so that a long list does not slow the load in this process
 _LONGEST_REST = 1.0  # seconds; a slow source rests for as long as it took, up to this
-_UNTIMED_PAUSE = 0.5  # seconds between readings that only look for dropped entries; less in a load's first moments
-_UNTIMED_REST = 10  # times such a reading's duration, at least
+_TIGHT_LIMIT = 5.0  # seconds; a longer limit on the work's time lengthens the pauses in proportion
+_LEAST_READINGS = 10  # within that limit, if the source is quick enough
+_SLOWDOWN = 1.5  # from one pause to the next, at a load's start: early readings show whether a source drops entries
 _QUIET_WAIT = 2.0  # seconds before the load, after which the user learns what it waits for
 _EARLIER_TIMEOUT = TIMEOUT + 1  # seconds; a source that has its own limit names the cause first
 _PATIENCE = 5.0  # seconds to wait for a reading that is under way at the end
@@ -46,6 +49,23 @@ def has_journals(system: System) -> bool:
         return bool(Journals(system.journals).files())
     except OSError:  # the account will report it
         return True
+
+
+class WorkLimits(NamedTuple):
+    """The limits on the time of a request's work, in seconds."""
+
+    tightest: float  # it sets the pace of the readings
+    main: float  # a URL, which is asked about each id only a few times, is asked so as to decide this one
+
+    @classmethod
+    def of(cls, system: System, requirements: Sequence[Requirement]) -> Self:
+        """The main limit is the longest that the user wrote; the default deadline only if there is none."""
+        require = system.tables.require
+        latencies = [wanted.value / 1e6 for wanted in requirements if wanted.subject == END_TO_END]
+        outages = [wanted.value / 1e6 for wanted in requirements if wanted.of_outage]
+        deadlines = [require.deadline] if "deadline" in require.model_fields_set else []
+        written = (latencies + deadlines) or outages
+        return cls(tightest=min([require.deadline, *latencies, *outages]), main=max(written, default=require.deadline))
 
 
 class _StoredResults(EffectSource):
@@ -79,27 +99,28 @@ class _UrlDuringLoad(EffectSource):
 
 
 class WitnessPoller:
-    """Read one witness before the load, and then again and again. A URL is only read again if the work is timed.
+    """Read one witness before the load, and then again and again.
 
     Only its thread touches `sightings` until it has stopped.
     """
 
-    def __init__(self, system: System, witness: Witness, limit: int | None, now: Callable[[], int]) -> None:
+    def __init__(self, system: System, witness: Witness, limits: WorkLimits, now: Callable[[], int]) -> None:
         self.witness = witness
-        self.sightings = PacedSightings(limit) if limit and witness.kind == "url" else Sightings()
+        self.sightings = PacedSightings(round(limits.main * 1e6)) if witness.kind == "url" else Sightings()
         self.arrivals = deque[tuple[str, int]]()  # id and intended time; append and popleft are thread-safe
         self.is_ready = threading.Event()  # the reading before the load has ended
         self.is_load_over = False
         self.refusal: SlowPattern | None = None
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self._poll, daemon=True)
-        self._is_timed = limit is not None
+        self._limit = limits.tightest
+        # These are asked id by id, and drop no entries. Journals make the questions needless.
+        self._is_passive = (witness.kind == "url" or sources.reads_states(witness)) and has_journals(system)
         self._now = now
         self._has_answered: bool | None = None  # None until it has been asked
         self._translate = sources.make_id_translator(system, during_load=True)
         self._names: dict[str, str] = {}  # request → its id in the witness, by `known_as`
         self._confirmed = set[str]()  # the ids in the witness whose work has ended
-        self._ended = set[str]()  # their requests, in an untimed run
         self._on_last_line: str | None = None  # the request that has ended only if an unfinished line stays as it is
         self._source = self._make_source(system)
         if isinstance(self._source, FileWitness):
@@ -144,6 +165,8 @@ class WitnessPoller:
             return effects
 
         effects = self.tally.count(read_unconfirmed if self.witness.kind == "url" else read_effects, ids, times)
+        if not self.stopping.is_set():  # journals say when the work is over, so nobody has waited for this witness
+            return effects
         if self.sightings.may_be_buffered and self.witness.kind in _TEXT_KINDS:
             effects.doubt = effects.doubt or _("lo que falta puede haberse quedado en un búfer")
         if self.sightings.is_catching_up:
@@ -161,7 +184,7 @@ class WitnessPoller:
 
     def _poll(self) -> None:
         pause = 0.0
-        untimed_pause = _PAUSE
+        slack = 1.0
         while not self.stopping.wait(pause):
             cpu_before = time.thread_time()
             start = self._now()
@@ -177,9 +200,10 @@ class WitnessPoller:
                 self.is_ready.set()
             rest = 0.0 if self.witness.kind == "url" else min(_LONGEST_REST, (self._now() - start) / 1e6)
             pause = _PAUSE if is_first else max(_PAUSE, rest, _CPU_PAUSE * (time.thread_time() - cpu_before))
-            if not (self._is_timed or is_first or self.witness.kind == "file") and self.sightings.intended:
-                untimed_pause = min(_UNTIMED_PAUSE, 1.5 * untimed_pause)
-                pause = max(untimed_pause, _UNTIMED_REST * (self._now() - start) / 1e6)
+            # A file costs the system nothing, and may be rotated. A URL has its own pace.
+            if self.sightings.intended and self.witness.kind not in ("file", "url"):
+                slack = min(_SLOWDOWN * slack, self._limit / _TIGHT_LIMIT)
+                pause = max(pause, min(slack * pause, self._limit / _LEAST_READINGS))
 
     def _read_witness(self) -> None:
         if not self.tally.knows_earlier:  # if this fails before the load, the first reading that succeeds stands for it
@@ -191,21 +215,13 @@ class WitnessPoller:
             self._should_ask_ahead = False
             self._ask_ahead(next(reversed(self.sightings.intended)))
         start = self._now()
-        requests = self.sightings.choose_requests(start, is_load_over=self.is_load_over) if self._is_timed else []
+        requests = [] if self._is_passive else self.sightings.choose_requests(start, is_load_over=self.is_load_over)
         if requests or self._on_last_line:
             has_ended = self._check_requests(requests)
             self.sightings.add_reading(start, self._now(), has_ended)
             self._has_answered = True
         elif self.witness.kind == "file":  # it may be rotated before the end
             self.tally.poll(())
-        elif not (self._is_timed or self.witness.kind == "url" or sources.reads_states(self.witness)):
-            self._read_untimed()
-
-    def _read_untimed(self) -> None:
-        """Note the effects so far: `tail`, or a capped list, has dropped most of them by the end of the run."""
-        if requests := [request for request in self.sightings.intended if request not in self._ended]:
-            has_ended = self._check_requests(requests)
-            self._ended.update(filter(has_ended.get, requests))
 
     def _ask_ahead(self, request: str) -> None:
         """Ask a URL, which cannot list its earlier effects, about serial numbers that the run has yet to get."""
@@ -234,7 +250,7 @@ class WitnessPoller:
             elif effects[key] >= self.witness.times:
                 has_ended[request] = True
                 self._confirmed.add(name)
-                if self._is_timed and key == effects.unfinished and effects[key] == self.witness.times:
+                if key == effects.unfinished and effects[key] == self.witness.times:
                     self._on_last_line = request
         return has_ended
 
@@ -242,12 +258,11 @@ class WitnessPoller:
 class WitnessWatch:
     """Tell a load's work from earlier work, and time it. Result backends time it only if no witness lists effects."""
 
-    def __init__(self, system: System, limit: int | None, now: Callable[[], int]) -> None:
-        """`limit` is the longest limit on the work's time in microseconds; None: untimed. `now` is the load's clock."""
-        self.is_timed = limit is not None
+    def __init__(self, system: System, limits: WorkLimits, now: Callable[[], int]) -> None:
+        """`now` is the load's clock."""
         witnesses = system.tables.witness
         of_effects = [witness for witness in witnesses if not sources.reads_states(witness)]
-        self._pollers = [WitnessPoller(system, witness, limit, now) for witness in of_effects or witnesses[:1]]
+        self._pollers = [WitnessPoller(system, witness, limits, now) for witness in of_effects or witnesses[:1]]
         self._intended: dict[str, int] = {}
         self._now = now
 
@@ -286,9 +301,13 @@ class WitnessWatch:
                 break
             show_pending(pending)
             time.sleep(_PAUSE)
-        for poller in self._pollers:
+        self._stop()
+
+    def _stop(self) -> None:
+        running = [poller for poller in self._pollers if not poller.stopping.is_set()]
+        for poller in running:
             poller.stopping.set()
-        for poller in self._pollers:
+        for poller in running:
             poller.thread.join(_PATIENCE)
             poller.take_arrivals()
 
@@ -309,6 +328,7 @@ class WitnessWatch:
 
     def bound_ends(self, done: Collection[str]) -> dict[str, EndBounds]:
         """Return the bounds of the requests that the account found done. The last witness to show one ends it."""
+        self._stop()
         now = self._now()
         ends = {}
         for request in done:

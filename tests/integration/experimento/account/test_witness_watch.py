@@ -15,6 +15,7 @@ from experimento.sources.lines import SlowPattern
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence import sources
 from experimento.system.evidence.interface import make_witness_watch
+from experimento.system.evidence.witness_watch import WitnessPoller, WorkLimits
 from experimento.system.reading import read_system
 from tests.support.stub import Handler, serving
 from tests.support.waiting import wait_until
@@ -150,7 +151,7 @@ def wait_for_reading(sightings, job):
     wait_until(lambda: sightings.pending[job] > written, 5)
 
 
-@pytest.mark.parametrize("rest", [TIMED, THEIR_IDS], ids=["timed", "untimed"])
+@pytest.mark.parametrize("rest", [TIMED, THEIR_IDS], ids=["short deadline", "default deadline"])
 @pytest.mark.parametrize(
     ("witness", "write"),
     [(LOG, append("done {}\n")), (LIST, append("{}\n")), (COMMAND, append("{}\n")), (SQL, insert)],
@@ -238,7 +239,7 @@ def test_a_trim_repeats_no_effect_and_leaves_the_requests_before_it_unknown(tmp_
         assert count_effects(watch, system, ["1", "2", "3", "4", "9"]) == ({"1": 1, "2": 1}, {"3", "9"})
 
 
-def test_a_log_is_followed_through_a_rotation_in_an_untimed_run(tmp_path):
+def test_a_log_is_followed_through_a_rotation_without_a_deadline(tmp_path):
     (tmp_path / "done.log").touch()
     system = write_system(tmp_path, LOG, "")
     with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
@@ -274,12 +275,12 @@ def test_a_command_that_drops_ids_proves_no_loss_and_repeats_nothing(tmp_path):
         assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "2": 1}, {"3"})
 
 
-def test_an_untimed_run_keeps_what_a_tail_has_shown(tmp_path):
+def test_a_run_keeps_what_a_tail_has_shown(tmp_path):
     (tmp_path / "done.log").touch()
     system = write_system(tmp_path, "command = 'tail -n 1 done.log'", THEIR_IDS)
     with watch_jobs(system, "1", "2", "3") as (watch, _sightings):
         append("{}\n")(tmp_path, "1")
-        wait_until(lambda: watch._pollers[0]._ended, 5)
+        wait_until(lambda: watch._pollers[0]._confirmed, 5)
         append("{}\n")(tmp_path, "2\n3")
 
         assert count_effects(watch, system, ["1", "2", "3"]) == ({"1": 1, "3": 1}, {"2"})
@@ -289,7 +290,7 @@ def test_ids_that_appear_before_their_requests_prove_nothing(tmp_path):
     system = write_system(tmp_path, "command = 'cat done.log | sort'", THEIR_IDS)
     with watch_jobs(system, "1") as (watch, _sightings):
         append("{}\n")(tmp_path, "1\n2")  # yesterday's file, which the first reading could not open
-        wait_until(lambda: watch._pollers[0]._ended, 5)
+        wait_until(lambda: watch._pollers[0]._confirmed, 5)
         watch.add_record(Record("2", now(), now(), now(), RequestOutcome.ACCEPTED, 202))
         effects = read_final_effects(watch, system, ["1", "2"])
 
@@ -354,21 +355,31 @@ def test_sqlite_is_read_without_a_lock_before_and_during_the_load(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("rest", "required", "is_timed"),
+    ("rest", "required", "limits"),
     [
-        ("", "service>=99%", False),
-        ("", "p99<1s", False),
-        ("", "end_to_end_p95<2s", True),
-        ("", "time_without_service<2s", True),
-        ("[require]\ndeadline = '30s'", "service>=99%", True),  # the default, but written
-        ("[app]\njournals = 'absent'", "end_to_end_p95<2s", True),
-        ("[app]\njournals = '.'", "end_to_end_p95<2s", False),
+        ("", "service>=99%", (30, 30)),
+        ("", "p99<1s", (30, 30)),  # a limit on the response, and not on the work
+        ("", "end_to_end_p95<2s", (2, 2)),
+        ("", "time_without_service<2s", (2, 2)),
+        ("[require]\ndeadline = '10s'", "time_without_service<2s", (2, 10)),
+        ("[require]\ndeadline = '5m'", "service>=99%", (300, 300)),
     ],
 )
-def test_witnesses_time_the_work_only_for_a_limit_that_no_journal_shows(tmp_path, rest, required, is_timed):
-    (tmp_path / "worker.tsv").touch()
-    watch = make_witness_watch(write_system(tmp_path, LOG, rest), [parse_requirement(required)], now)
-    assert watch.is_timed is is_timed
+def test_the_limits_on_the_work_come_from_the_deadline_and_the_requirements(tmp_path, rest, required, limits):
+    assert WorkLimits.of(write_system(tmp_path, LOG, rest), [parse_requirement(required)]) == limits
+
+
+@pytest.mark.parametrize(("rest", "longest_pause"), [(TIMED, 0.05), (THEIR_IDS, 0.3)])
+def test_a_witness_is_read_only_as_often_as_the_deadline_needs(tmp_path, monkeypatch, rest, longest_pause):
+    system = write_system(tmp_path, SQL, rest)
+    poller = WitnessPoller(system, system.tables.witness[0], WorkLimits.of(system, ()), lambda: 0)
+    poller.sightings.add_request("1", 0)
+    pauses = []
+    monkeypatch.setattr(poller, "_read_witness", lambda: None)
+    monkeypatch.setattr(poller.stopping, "wait", lambda pause: pauses.append(pause) or len(pauses) > 20)
+    poller._poll()
+
+    assert max(pauses) == pytest.approx(longest_pause)
 
 
 @pytest.mark.parametrize(("finished", "is_doubted"), [("1", True), ("2", False)])
