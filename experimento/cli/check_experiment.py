@@ -42,6 +42,7 @@ from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats, read_workers
+from experimento.judgement.fault_signs import HOW_TO_CONFIRM
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
@@ -255,6 +256,13 @@ def _check_confirmations(system: System) -> Iterator[CheckResult]:
         if table.confirm_key:
             failure = Confirmation(table, system.folder).find_failure()
             yield not failure, f"[[fault]] {table.name}, {table.confirm_key}: " + (failure or _("funciona"))
+        elif table.inject:
+            message = _(
+                "si ninguna petición, alarma o proceso de esta máquina muestra el fallo, el veredicto no será "
+                "concluyente. Para evitarlo, {how}",
+                how=_(HOW_TO_CONFIRM),
+            )
+            yield None, f"[[fault]] {table.name}: {message}"
 
 
 def _check_unconfirmed_response(system: System, response: Answer) -> Iterator[CheckResult]:

@@ -12,8 +12,8 @@ from experimento.comparison.statements import count_requests, format_share
 from experimento.comparison.two_runs import Change, Figure
 from experimento.exits import Exit
 from experimento.judgement import wording
-from experimento.judgement.circumstances import doubt_injection
 from experimento.judgement.detection import explain_early_end
+from experimento.judgement.fault_signs import explain_unseen
 from experimento.judgement.interventions import explain_replaced_receptors
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output.document import Text
@@ -82,8 +82,8 @@ def _list_problems(judged: JudgedRun) -> list[str]:
     if judged.is_cut_short:
         problems.append(_("la prueba se interrumpió"))
     if judged.is_unconfirmed:
-        problems.append(doubt_injection(judged.summary))
-    return problems
+        problems.append(explain_unseen())
+    return list(dict.fromkeys(problems))
 
 
 def list_warnings(test: JudgedSides) -> list[str]:

@@ -327,9 +327,9 @@ def compare_false_alarms(test: JudgedSides) -> Change:
 
 
 def list_outage_times(side: Side) -> list[float]:
-    """Return the microseconds without service after each injection; infinite if service did not return."""
+    """Return the microseconds without service after each injection; infinite if service was not seen to return."""
     gaps = (gap for judged in side for gap in judged.summary["time_without_service"]["gaps"])
-    return [inf if gap["duration"] is None else gap["duration"] for gap in gaps]
+    return [inf if gap["duration"] is None or "is_cut" in gap else gap["duration"] for gap in gaps]
 
 
 def _compare_outages(test: JudgedSides, _requirement: Requirement | None) -> Change:

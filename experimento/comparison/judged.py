@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from statistics import fmean
 
 from comun.i18n.language import _
@@ -11,7 +11,7 @@ from experimento.comparison.differences import Differences, compare_experiments
 from experimento.comparison.sides import ComparedRun, RunComparison, StoredFault
 from experimento.comparison.two_runs import Figure
 from experimento.exits import Exit
-from experimento.judgement.circumstances import has_fault_left_no_trace
+from experimento.judgement.fault_signs import excuse_unseen_misses, is_unseen, list_signs
 from experimento.judgement.masking import INSTANT, list_active_faults
 from experimento.judgement.measures import Measures, measure_run
 from experimento.judgement.models import RequirementResult, Summary
@@ -73,14 +73,15 @@ class JudgedRun:
 
     @property
     def is_unconfirmed(self) -> bool:
-        """Whether its `inject` may have broken nothing. An earlier release did not store that doubt."""
+        """Whether nothing showed that its `inject` broke anything. The oldest runs have only their fault's name."""
+        if "fault_signs" in self.summary:
+            return not self.summary["fault_signs"]
         if self.fault is None or "experiment" not in self.run.plan:
             return False
         if "is_unconfirmed" in self.fault:
             return self.fault["is_unconfirmed"]
         is_command = not _BUILT_IN_FAULT.fullmatch(self.fault["fault"])
-        is_unchecked = self.run.detection.is_unchecked if self.run.detection else is_command
-        return is_unchecked and has_fault_left_no_trace(self.summary)
+        return is_command and is_unseen(list_signs(replace(self.run, signs=[]), self.measures))
 
     @property
     def is_cut_short(self) -> bool:
@@ -221,7 +222,7 @@ def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -
     borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, measures)]
     if borrowed:
         results |= {result["text"]: result for result in summarize(run, borrowed)["requirements"]}
-    return JudgedRun(run, compared.fault, measures, summary, results)
+    return JudgedRun(excuse_unseen_misses(run, list_signs(run, measures)), compared.fault, measures, summary, results)
 
 
 def _can_judge(requirement: Requirement, measures: Measures) -> bool:

@@ -202,6 +202,9 @@ def _describe_outages(side: Side) -> str:
     if any("unmeasured" in judged.summary["time_without_service"] for judged in side):
         return _("sin medir")
     times: Sequence[float] = list_outage_times(side)
+    seen_times = [judged.summary["time_without_service"]["longest"] for judged in side]
+    if max(times) == inf and None not in seen_times:  # the load ended before its late work was done
+        return _("al menos {time}", time=format_duration(max(filter(None, seen_times))))
     if max(times) == inf:
         return _("sin límite (no se vio volver el servicio)")
     if not max(times):

@@ -18,7 +18,7 @@ import io
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -45,6 +45,7 @@ from experimento.faults.guard import Guard
 from experimento.faults.injections import INJECTIONS, QUIET, has_records, release_clients, start_load
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
+from experimento.faults.sign_watch import SignWatch
 from experimento.faults.support import require_supported
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
@@ -133,8 +134,11 @@ def verdict(configuration: Configuration = None) -> int:
     return int(fault_run.exit)
 
 
-def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
-    """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
+def loading(seconds: float, told: str, configuration: Configuration = None, fault: str = "") -> None:
+    """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run.
+
+    `fault` names one that will be injected once, and whose signs are watched from now on.
+    """
     state = _get_state(configuration)
     pointer = Path(told)
 
@@ -151,9 +155,12 @@ def loading(seconds: float, told: str, configuration: Configuration = None) -> N
         return has_records(folder)
 
     with state.step():
-        system = FaultScope.of(configuration).system
+        scope = FaultScope.of(configuration)
+        system = scope.system
         if configuration is not None:  # a direct call would not learn that the load has failed
             wait_until(lambda: bool(state.failure) or has_run(), _LOAD_SETUP_TIMEOUT)
+        if fault:
+            _watch_signs(state, scope, fault, reads_monitor=True)
         if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
             silence = _("La carga no completó ninguna petición en {time}.", time=spoken(_LOAD_START_TIMEOUT))
             raise SuiteError(state.failure or silence)
@@ -261,8 +268,10 @@ def inject(fault: str, configuration: Configuration = None) -> dict[str, int]:
     with state.step(), _releasing_locks():
         if state.failure:
             raise SuiteError(state.failure)
+        scope = FaultScope.of(configuration)
         state.fault = fault
-        state.injected, _done = _inject(FaultScope.of(configuration), fault, Clock().now)
+        _watch_signs(state, scope, fault, reads_monitor=True)
+        state.injected, _done = _inject(scope, fault, Clock().now)
         state.record_injection()
     return {"at": state.injected}
 
@@ -281,6 +290,7 @@ def repeat(
         state.fault = fault
         definition = scope.fault(fault)
         end_watch = EndWatch()
+        _watch_signs(state, scope, fault, reads_monitor=False)
 
         def hold(now: Callable[[], int]) -> tuple[int, int]:
             is_over = make_end_check(scope, definition)
@@ -374,7 +384,27 @@ def _releasing_locks() -> Iterator[None]:
             _locks.release(keep=_active.values())
 
 
+def _watch_signs(state: ExperimentState, scope: FaultScope, name: str, *, reads_monitor: bool) -> None:
+    """Start to look for the signs of a fault that needs them, unless that is under way. A direct call has no run."""
+    if state.sign_watch or state.pointer is None or scope.system is None:
+        return
+    if not (fault := scope.fault(name)).is_unchecked:
+        return
+    now = Clock().now
+    monitor = None
+    if reads_monitor:
+        with suppress(SuiteError):  # the file may have none, and no requirement is about it
+            monitor = detection.open_source(detection.resolve_monitor(scope, fault), scope, now)
+    state.sign_watch = SignWatch(scope.system, now, monitor)
+
+
+def _get_sign_watch() -> SignWatch | None:
+    return _states[0].sign_watch if _states else None
+
+
 def _forget_experiment() -> None:
+    if sign_watch := _get_sign_watch():
+        sign_watch.close()
     _states.clear()
     _locks.release(keep=_active.values())
 
@@ -393,6 +423,8 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     if confirmation := scope.find_confirmation(fault):
         confirmation.require_working()
+    if sign_watch := _get_sign_watch():
+        sign_watch.before_injection(_find_run(_states[0]))
     if is_held and scope.system is None and definition.process != Role.API.id:
         target.held_process = definition.process
     # The fault of a direct call may outlive its caller, for another process to end it.
@@ -408,6 +440,8 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
     target.wait_for_supervisor()
     if confirmation:
         confirmation.require_broken()
+    if sign_watch:
+        sign_watch.after_injection()
     return start, end
 
 
@@ -418,6 +452,8 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
     target = scope.target(fault) if was_active and scope.fault(fault).action == "command" else None
     if was_active and scope.fault(fault).action == "kill" and rollback.will_start(scope.history, fault):
         fault_events.record_start(scope.history, scope.fault(fault).process, fault)
+    if sign_watch := _get_sign_watch() if was_active else None:
+        sign_watch.before_undo()
     start = now()
     if target is not None:  # its undo record would neither wait for the command nor check it
         target.run_command(fault, undo=True)
@@ -432,6 +468,8 @@ def _undo(scope: FaultScope, fault: str, now: Callable[[], int]) -> tuple[int, i
         )
         if confirmation := scope.find_confirmation(fault):
             confirmation.require_repaired()
+    if sign_watch:
+        sign_watch.after_undo()
     return start, end
 
 

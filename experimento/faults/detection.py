@@ -25,10 +25,11 @@ from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.url import StateUrl, SuiteTarget
 from experimento.faults.outcome import SPAN, STABLE_TIME
-from experimento.faults.repetition import Controls, Repeater
+from experimento.faults.repetition import MOST_UNOBSERVED, Controls, Repeater
 from experimento.faults.target import FaultScope, get_running_suite, list_faults
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
+from experimento.judgement.fault_signs import excuse_misses, list_signs
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import measure_run
@@ -36,6 +37,7 @@ from experimento.judgement.models import RequirementResult
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs import detection, records
 from experimento.runs.detection import Observations, ObstacleCode
+from experimento.runs.fault_record import build_fault_record
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.verdict import PLAIN_FAILURE
@@ -59,6 +61,7 @@ class LiveRequests:
         self.requirements = read_requirements(Run("", [], plan=self._plan))
         self._records: list[Record] = []  # in order of completion
         self._position = self._judged = 0
+        self._folder = folder
         self._inode: int | None = None
 
     def is_serving(self, observations: Observations, since: int) -> bool | None:
@@ -96,6 +99,20 @@ class LiveRequests:
             )
             if not requirement.of_monitor
         )
+
+    def list_signs(self, observations: Observations) -> list[str]:
+        """Return what has shown each injection so far; nothing for a fault that needs no signs."""
+        if not observations.get("unchecked"):
+            return []
+        signs = {sign["injection"]: sign for sign in detection.read_signs(self._folder) or ()}
+        starts = build_fault_record(observations).failures.members
+        if all(number in signs or start.reported_at or start.late_at for number, start in enumerate(starts)):
+            return []  # the usual case, which needs no look at the requests
+        self._read()
+        # Stray alarms may leave the verdict inconclusive, but they are no reason to stop.
+        quiet: Observations = {**observations, "false_alarms": []}
+        run = Run("", self._records, plan=self._plan, observations=quiet, signs=list(signs.values()))
+        return list_signs(run, measure_run(run))
 
     def _read(self) -> None:
         with self._path.open("rb") as file:
@@ -172,8 +189,13 @@ def run_detection(
         repetitions = observations["repetitions"]
         earliest = started + seconds * 1e6
 
+        signs: list[str] = []
+
         def after_repetition() -> ObstacleCode | None:
             detection.write_observations(folder, observations)
+            signs[:] = requests.list_signs(observations)
+            if len(signs) >= MOST_UNOBSERVED and not any(signs[-MOST_UNOBSERVED:]):
+                return "unseen"
             progress = min(len(repetitions) / repeat.times, (now() - started) / max(1, earliest - started))
             if repeat.stops_early and (requests.has_failed(observations, progress) or has_monitor_failed()):
                 return "refuted"
@@ -181,7 +203,8 @@ def run_detection(
 
         def has_monitor_failed() -> bool:
             requirements = requests.requirements
-            return any(is_refuted(item, observations, len(requirements)) for item in requirements if item.of_monitor)
+            seen = excuse_misses(observations, signs)
+            return any(is_refuted(item, seen, len(requirements)) for item in requirements if item.of_monitor)
 
         def is_cut_short() -> bool:
             return observations["stopped"] is not None or (repeat.stops_early and has_monitor_failed())

@@ -100,9 +100,10 @@ def build_experiment(
         options.append("--until-stopped")
         plan = asdict(replace(load.repeat, hold=fault.lasts))
         steps = [_make_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
+    single = {"fault": fault.name} if fault.is_unchecked and not load.repeat else {}
     opening = [
         {**_make_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
-        _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
+        _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer, **single),
     ]
     if load.repeat and fault.is_own:  # it reads the logs while it waits for the load
         told = "" if load.unloaded_requirements else pointer

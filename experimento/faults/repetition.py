@@ -18,7 +18,7 @@ Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the 
 
 _UNREADABLE = 5_000_000  # the experiment stops if the monitor is unreadable for this long before an injection
 _CONFIRMATION = 2_000_000  # the time that the load needs to show a recovery
-_MOST_UNOBSERVED = 3  # consecutive repetitions that prove nothing, after which the experiment stops
+MOST_UNOBSERVED = 3  # consecutive repetitions that prove nothing, after which the experiment stops
 _MOST_RESTARTS = 20  # of one random wait, each after a false alarm
 _EXTRA_TIMEOUTS = 3  # for which the first fault is kept, if nothing has matched `down` by its timeout
 _QUIET_PERIODS = 3  # without an `up` pattern, "down" ends after this many periods without a matching line
@@ -298,11 +298,11 @@ class Repeater:
 
     def _find_persistent_obstacle(self) -> Obstacle | None:
         latest = [
-            repetition["failure"]["obstacle"] for repetition in self._observations["repetitions"][-_MOST_UNOBSERVED:]
+            repetition["failure"]["obstacle"] for repetition in self._observations["repetitions"][-MOST_UNOBSERVED:]
         ]
         if latest[-1] and self._observer.absence:  # not even a fault made the monitor create its log
             return {"code": "unreadable", "detail": self._observer.absence}
-        return latest[-1] if len(latest) == _MOST_UNOBSERVED and all(latest) else None
+        return latest[-1] if len(latest) == MOST_UNOBSERVED and all(latest) else None
 
     def _poll_until(self, condition: Callable[[], bool], deadline: int | None = None) -> bool:
         """Read the monitor until the condition holds or a reading has started at or after the deadline."""

@@ -4,7 +4,7 @@ from typing import Any
 
 from experimento.faults.outcome import FaultResult, Phase
 from experimento.faults.runner import FaultRun
-from experimento.faults.verdict_text import STATES, get_diagnoses, is_unconfirmed
+from experimento.faults.verdict_text import STATES, get_diagnoses
 from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.wording import (
     count_partly_read,
@@ -21,7 +21,7 @@ def serialise_fault_run(played: FaultRun) -> dict[str, Any]:
     row["failed"] = list(played.failed)
     row["shortfalls"] = played.shortfalls
     row["recovers"] = round(played.fault.recovers * 1e6)
-    row["is_unconfirmed"] = is_unconfirmed(played)
+    row["is_unconfirmed"] = played.is_unseen
     if diagnoses := get_diagnoses(played):
         row["diagnoses"] = diagnoses
     if played.report:

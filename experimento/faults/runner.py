@@ -88,6 +88,11 @@ class FaultRun:
         return detection is None or bool(detection.repetitions)
 
     @property
+    def is_unseen(self) -> bool:
+        """Whether it is a user's command, and nothing showed that it broke anything."""
+        return self.summary.get("fault_signs") == []
+
+    @property
     def recovery(self) -> int | None:
         """The microseconds to recover; None if that was not seen, or if there was no fault to recover from."""
         had_fault = self.fault.name != NOTHING and self.was_injected

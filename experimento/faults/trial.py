@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from comun import files
+from experimento.faults.sign_watch import SignWatch
 from experimento.runs import records
 from experimento.runs.detection import INJECTION, Injection
 from experimento.workload.load import MonotonicClock
@@ -29,6 +30,7 @@ class ExperimentState:
     )  # the load's kind of clock, which a clock fault does not step
     injection: Injection | None = None
     is_unloaded: bool = False  # its run has begun, and has no load
+    sign_watch: SignWatch | None = None  # of a user's command that no key confirms
 
     @property
     def has_begun(self) -> bool:

@@ -16,9 +16,10 @@ from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
 from experimento.faults.outcome import FaultResult, is_unobserved
 from experimento.faults.runner import FaultRun
-from experimento.judgement.circumstances import doubt_injection, has_fault_left_no_trace, list_caveats
+from experimento.judgement.circumstances import list_caveats
 from experimento.judgement.detection import Detection
 from experimento.judgement.detection_verdicts import advise_repetitions
+from experimento.judgement.fault_signs import explain_unseen
 from experimento.judgement.interventions import list_interventions_of
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.wording import (
@@ -88,16 +89,15 @@ def list_checks(fault_run: FaultRun, *, explains_met: bool, has_requirements: bo
     checks = _mark_unsure(_("Aviso: {warning}", warning=caveat) for caveat in _list_run_caveats(summary))
     if fault_run.exit is Exit.MET:  # re-sending a check hides a task that raised
         checks += _mark_unsure(summary.get("problems", ()))
+        if signs := summary.get("fault_signs"):  # the reader can tell whether that was the intended component
+            checks.append(Item(quote_whole(_("Se vio el fallo: {sign}", sign=signs[0])), tone=Tone.GOOD))
     checks += _list_condition_checks(fault_run, result)
     for requirement in summary.get("requirements", []) if has_requirements else ():
         checks.append(build_fault_requirement_item(requirement, summary, explains_met=explains_met))
 
     doubts = _mark_unsure(_iter_doubts(fault_run, result))
     doubts_decide = fault_run.exit is Exit.INCONCLUSIVE
-    checks = doubts + checks if doubts_decide else checks + doubts
-    if is_unconfirmed(fault_run):
-        checks.insert(0, Item(_("Aviso: {warning}", warning=doubt_injection(summary)), tone=Tone.UNSURE))
-    return checks
+    return doubts + checks if doubts_decide else checks + doubts
 
 
 def name_verdict(fault_runs: Sequence[FaultRun]) -> str:
@@ -222,11 +222,13 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
 
 def _iter_gaps(summary: Summary, result: FaultResult) -> Iterator[str]:
     """Yield the load's missing evidence, and then its warnings, which may name the cause."""
-    if result.lost is None and "detection" not in summary:
+    has_other_gaps = summary["gaps"] != [explain_unseen()]
+    if result.lost is None and "detection" not in summary and has_other_gaps:
         yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
     yield from summary["gaps"]
     caveats = _list_run_caveats(summary)  # they have lines of their own, and decide nothing
-    yield from (warning for warning in summary["run"]["warnings"] if warning not in caveats)
+    if has_other_gaps:
+        yield from (warning for warning in summary["run"]["warnings"] if warning not in caveats)
 
 
 def _advise_confirmation(item: RequirementResult, detection: Detection | None) -> str:
@@ -251,13 +253,6 @@ def _list_run_caveats(summary: Summary) -> list[str]:
     return [*list_interventions_of(summary), *caveats]
 
 
-def is_unconfirmed(fault_run: FaultRun) -> bool:
-    """Return whether a user's `inject` command left no trace. With a wrong port it breaks nothing, and exits with 0."""
-    if not fault_run.fault.is_unchecked:  # it is one of our own faults, or its `confirm_url` saw the component fail
-        return False
-    return fault_run.was_injected and "service" in fault_run.summary and has_fault_left_no_trace(fault_run.summary)
-
-
 def build_next_step(fault_runs: Sequence[FaultRun], path: str, rerun: str) -> Document:
     """Return the report's last lines: the `path` of the page, which only a terminal gives, and what to do next.
 
@@ -280,15 +275,12 @@ def build_next_step(fault_runs: Sequence[FaultRun], path: str, rerun: str) -> Do
 
 
 def _find_special_step(fault_runs: Sequence[FaultRun], code: Exit) -> str:
-    """Return the next step where "hand it in" or "fix the system" would be hasty; otherwise ""."""
-    if code is Exit.MET and any(map(is_unconfirmed, fault_runs)):
-        return _("Siguiente paso: compruebe que «inject» rompe el componente, antes de entregar faults.html.")
+    """Return the next step where "send more requests" or "fix the system" would be hasty; otherwise ""."""
+    if code is Exit.INCONCLUSIVE and any(fault_run.is_unseen for fault_run in fault_runs):
+        return _("Siguiente paso: añada confirm_url o confirm_command al [[fault]] y repita la orden.")
     if code is not Exit.NOT_MET:
         return ""
     failed_runs = [fault_run for fault_run in fault_runs if fault_run.exit is Exit.NOT_MET]
-    were_repeated = all(fault_run.detection for fault_run in failed_runs)
-    if were_repeated and all(map(is_unconfirmed, failed_runs)):  # the monitor may have had nothing to detect
-        return _("Siguiente paso: compruebe que «inject» rompe el componente, antes de corregir el monitor.")
     if all(map(_fails_only_by_recovery, failed_runs)):
         return _advise_on_recovery(failed_runs)
     return ""

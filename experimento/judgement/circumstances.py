@@ -12,7 +12,6 @@ import numpy as np
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.judgement.detection import read_detection
 from experimento.judgement.downtime import Outages, list_outages
 from experimento.judgement.interventions import list_interventions
 from experimento.judgement.measures import (
@@ -23,10 +22,8 @@ from experimento.judgement.models import (
     EventEntry,
     Events,
     RunInfo,
-    Summary,
 )
-from experimento.judgement.value_counts import has_new_main_value
-from experimento.judgement.wording import explain_partly_read, explain_status_only, lacks_work_times
+from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event, EventKind
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
@@ -228,43 +225,6 @@ def _have_new_connections_failed(records: Sequence[Record]) -> bool:
         if record.code is not None:
             earlier_codes.add(record.code)
     return False
-
-
-def has_fault_left_no_trace(summary: Summary) -> bool:
-    """Return whether neither a client, nor the monitor, nor another replica reacted to a run's fault."""
-    has_failures = summary["service"]["good"] != summary["service"]["total"]
-    outage = summary.get("time_without_service")
-    was_noticed = has_failures if outage is None else outage["longest"] != 0  # the usual failures are no trace
-    is_untimed = outage is not None and "unmeasured" in outage and lacks_work_times(summary)  # no client saw an outage
-    if was_noticed and not is_untimed:
-        return False
-    detection = read_detection(summary)
-    if detection and (detection.failures.seen or detection.late):
-        return False
-    return not has_new_main_value(summary.get("count_by"))
-
-
-def doubt_injection(summary: Summary) -> str:
-    """Warn that the user's `inject` command may have broken nothing, and say how to check."""
-    if summary["service"]["good"] != summary["service"]["total"]:
-        return _(
-            "nada confirma que «inject» rompiera algo, porque no fallaron más peticiones de lo habitual. "
-            "Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
-        )
-    if summary["run"]["plan"].get("no_load"):
-        return _(
-            "nada confirma que «inject» rompiera algo, porque el monitor no avisó de ninguna inyección. "
-            "Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
-        )
-    if "detection" in summary:
-        return _(
-            "nada confirma que «inject» rompiera algo, porque no falló ninguna petición y el monitor no avisó "
-            "de ninguna inyección. Pruebe «inject» a mano, o añada confirm_url o confirm_command al [[fault]]."
-        )
-    return _(
-        "nada confirma que «inject» rompiera algo, porque no falló ninguna petición y no se observó ningún "
-        "monitor. Compruébelo en su sistema, o añada confirm_url o confirm_command al [[fault]]."
-    )
 
 
 def _explain_buffered_witness(name: str) -> str:

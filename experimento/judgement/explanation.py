@@ -88,10 +88,10 @@ def _describe_uncertainty(requirement: Requirement, judgement: Judgement) -> str
     if estimate.effect > 1 and estimate.effect != judgement.outage:
         effective_size = count(estimate.total / estimate.effect)
         if not estimate.bounded and judgement.needed is None:  # the reason already has the effective size
-            clustering = _("los fallos llegan en grupos")
+            clustering = _("las que incumplen llegan en grupos")
         elif requirement.kind is MetricKind.SHARE:
             clustering = _(
-                "los fallos llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
+                "las que incumplen llegan en grupos: la muestra equivale a unas {n} independientes", n=effective_size
             )
         else:
             clustering = _(
@@ -135,8 +135,8 @@ def _advise_against_outages(needed: int, outage: int, assumption: OutageAssumpti
     values = {"outage": count(outage), "n": count(needed), "time": spoken(ceil(needed * assumption.pace / 1e6))}
     if outage > assumption.outage:
         return _(
-            "fallaron {outage} peticiones seguidas: si eso puede repetirse, decidir pide al menos {n} peticiones, "
-            "{time} a este ritmo",
+            "incumplieron {outage} peticiones seguidas: si eso puede repetirse, decidir pide al menos {n} "
+            "peticiones, {time} a este ritmo",
             **values,
         )
     return _(

@@ -170,7 +170,7 @@ def _explain_requests(run: Run, measures: Measures, failed: Flags, total: int, l
     if len(other_failures) == 1:
         cause += f"; {describe(other_failures[0])}"
     elif others := sum(len(groups[kind]) for kind in other_failures):
-        cause += "; " + _("{n} más cuentan como fallidas por otros motivos", n=count(others))
+        cause += "; " + _("{n} más incumplen por otros motivos", n=count(others))
     return cause
 
 

@@ -463,7 +463,7 @@ def _judge_served_during_faults(
                 chance=p_value,
             )
         if not is_plain:
-            why = _("no se sabe si las fallidas fuera del fallo se deben a él")
+            why = _("no se sabe si las no servidas fuera del fallo se deben a él")
             return make_result(requirement, Verdict.INCONCLUSIVE, f"{reason}; {why}", **figures, chance=p_value)
     if is_plain:
         why = explain_plain_failure(count_spent_budgets(failed, requirement.value))

@@ -143,14 +143,6 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
     return _("no consta cuánto tardó la inyección, y desde la primera petición fallida no se alcanza el objetivo")
 
 
-def explain_unseen_fault(run: Run, measures: Measures) -> str:
-    """Return a doubt if a user's command may have broken nothing: neither the monitor nor a request noticed it."""
-    record = run.detection
-    if not record or not record.is_unchecked or record.failures.seen or not measures.served.all():
-        return ""
-    return _("nada confirma que «inject» rompiera algo")
-
-
 def _pair_with_recoveries(faults: list[ActiveFault], measures: Measures) -> list[tuple[ActiveFault, int]]:
     limits = [*(fault.started for fault in faults), _NEVER][1:]
     pairs = zip(faults, limits, strict=True)

@@ -142,6 +142,7 @@ class ServiceGap(TypedDict):
 
     start: int  # the injection began, or that later outage did
     duration: int | None  # 0 if no client noticed; None if service was not seen to return, or `longest` is unmeasured
+    is_cut: NotRequired[bool]  # the load ended amid late work; the duration, until that was done, is a lower bound
 
 
 class TimeWithoutService(TypedDict):
@@ -386,5 +387,6 @@ class Summary(TypedDict):
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
     time_without_service: NotRequired[TimeWithoutService]  # absent unless a request followed an injection
     detection: NotRequired[dict[str, Any]]  # a `detection.Detection`; absent unless a fault was repeated
+    fault_signs: NotRequired[list[str]]  # what showed a user's `inject`, if no key confirmed it; empty: nothing did
     incidents: NotRequired[Incidents]  # absent if there were none
     count_by: NotRequired[ValueCounts]  # absent unless the experiment file has that key

@@ -29,16 +29,24 @@ from experimento.judgement.accounting import (
 )
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.circumstances import describe_events, describe_run
-from experimento.judgement.detection import explain_early_end, summarize_detection
+from experimento.judgement.detection import describe_obstacle, explain_early_end, summarize_detection
 from experimento.judgement.downtime import Outages, find_outages, judge_time
 from experimento.judgement.failure_cause import explain_failure
+from experimento.judgement.fault_signs import (
+    HOW_TO_CONFIRM,
+    UNSEEN,
+    drop_unseen_injections,
+    excuse_unseen_misses,
+    explain_unseen,
+    is_unseen,
+    list_signs,
+)
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
 from experimento.judgement.masking import (
     count_noticed_faults,
     estimate_masked_share,
     explain_masking_doubt,
-    explain_unseen_fault,
     select_requests,
 )
 from experimento.judgement.measures import (
@@ -94,6 +102,7 @@ class _Facts:
     requirements: Sequence[Requirement]
     measures: Measures  # for each request: whether it was *served* (accepted, and answered in time), and its latency
     accounting: Accounting | None  # the accepted requests, looked up by id in the system's records; None without any
+    signs: Sequence[str]  # what showed each injection of a user's command, if no key confirmed it; "" if nothing did
 
     @property
     def is_of_suite(self) -> bool:
@@ -117,7 +126,10 @@ class _Decision:
 
 def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     """Judge a run and return its summary."""
-    facts = _Facts(run, requirements, measure_run(run), account_for_checks(run))
+    measures = measure_run(run)
+    signs = list_signs(run, measures)
+    run = excuse_unseen_misses(run, signs)
+    facts = _Facts(run, requirements, measures, account_for_checks(run), signs)
     decision = _decide_verdict(facts)
     if facts.accounting:
         note_allowances(facts.accounting, decision.results)
@@ -134,14 +146,18 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 def _decide_verdict(facts: _Facts) -> _Decision:
     """Return "not met" if a requirement is refuted, "met" if all are met without a gap, and else "inconclusive"."""
     results = judge_requirements(facts.run, facts.measures, facts.accounting, facts.requirements)
+    results = _doubt_unseen_injections(facts, results)
     verdict = judge_together([dict(result) for result in results])
     gaps = find_gaps(facts.run, facts.accounting) + _find_early_end(facts)
+    if is_unseen(facts.signs):
+        gaps.append(explain_unseen())
+    elif not all(facts.signs) and (verdict is not Verdict.MET or gaps):
+        gaps.append(_explain_some_unseen(facts.signs))
     if verdict is Verdict.MET:
         gaps += _find_stalled_suite(facts)
-        if not gaps:
-            return _Decision(Verdict.MET, results, gaps)
-        verdict = Verdict.INCONCLUSIVE  # what is missing might have been a failure
-    return _Decision(verdict, _doubt_masking_of_unseen_fault(facts, results), gaps)
+        if gaps:
+            verdict = Verdict.INCONCLUSIVE  # what is missing might have been a failure
+    return _Decision(verdict, results, gaps)
 
 
 def _choose_exit(facts: _Facts, verdict: Verdict) -> Exit:
@@ -202,20 +218,31 @@ def _find_stalled_suite(facts: _Facts) -> list[str]:
     return []
 
 
-def _doubt_masking_of_unseen_fault(facts: _Facts, results: list[RequirementResult]) -> list[RequirementResult]:
-    """Make a met `masked` inconclusive if nothing noticed the fault: the user's `inject` may have broken nothing.
+def _doubt_unseen_injections(facts: _Facts, results: list[RequirementResult]) -> list[RequirementResult]:
+    """Meet nothing under a fault that nothing showed. `masked` must also hold without the injections that lack a sign.
 
-    Perfect masking looks the same, so this is not applied to a run that passes. That one only gets a warning.
+    If only one `inject` in twenty breaks anything, the other nineteen would turn 90 % into 99.5 %.
     """
-    doubt = explain_unseen_fault(facts.run, facts.measures)
-    if not doubt:
+    if all(facts.signs):
         return results
+    if is_unseen(facts.signs):
+        return [downgrade_unproven(result, _(UNSEEN)) for result in results]
+    seen_part = drop_unseen_injections(facts.run, facts.signs)
 
-    def is_unnoticed(result: RequirementResult) -> bool:
-        has_no_outage = result["subject"] == Metric.TIME_WITHOUT_SERVICE and not result["observed"]
-        return has_no_outage or result["subject"] == Metric.MASKED
+    def check(requirement: Requirement, result: RequirementResult) -> RequirementResult:
+        if requirement.of_masking:
+            (on_seen_part,) = judge_requirements(seen_part, facts.measures, facts.accounting, [requirement])
+            if on_seen_part["verdict"] != Verdict.MET:
+                return downgrade_unproven(result, describe_obstacle({"code": "unseen", "detail": ""}))
+        return result
 
-    return [downgrade_unproven(result, doubt) if is_unnoticed(result) else result for result in results]
+    return list(map(check, facts.requirements, results))
+
+
+def _explain_some_unseen(signs: Sequence[str]) -> str:
+    unseen = count(list(signs).count(""))
+    what = _("nada mostró {n} de las {total} inyecciones", n=unseen, total=count(len(signs)))
+    return f"{what}: {_(HOW_TO_CONFIRM)}"
 
 
 def _collect_figures(facts: _Facts, decision: _Decision) -> Summary:
@@ -352,6 +379,8 @@ def _add_notes(summary: Summary, facts: _Facts) -> None:
 
 def _add_fault_figures(summary: Summary, facts: _Facts) -> None:
     """Add whether clients noticed a fault, how soon the monitor did, and who answered, where the run shows those."""
+    if facts.signs:
+        summary["fault_signs"] = list(dict.fromkeys(filter(None, facts.signs)))
     if masked := _summarize_masking(facts):
         summary["masked"] = masked
     if time_without_service := summarize_time_without_service(facts.run, facts.measures):
@@ -379,7 +408,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
     if is_wholly_unjudged(run, measures, requests.counted):  # no result is known, so 0 % would be no measurement
         mark_share_unmeasured(masked)
     masked["stray"] = int(requests.stray.sum())  # they failed between two faults, or after the last
-    masked["doubt"] = explain_masking_doubt(run, measures) or explain_unseen_fault(run, measures)
+    masked["doubt"] = explain_masking_doubt(run, measures) or (_(UNSEEN) if is_unseen(facts.signs) else "")
     if answers := compare_answers(run, measures):
         if answers.shares:
             masked["unavailable"] = answers.shares

@@ -27,9 +27,9 @@ from experimento.runs.run_folder import Run
 from experimento.stats.bursts import Burst, compute_start_costs, estimate_usual_share, find_bursts, is_burst_over
 from experimento.stats.intervals import Flags, Floats, longest_failure_run
 
-_SLOW_FACTOR = 3  # only a request that takes this many times the p90 before the first fault can count as hung
+SLOW_FACTOR = 3  # only a request that takes this many times the p90 before the first fault can count as hung
 _HANG = 1_000_000  # it must also take this long
-_STALL = 250_000  # this long is enough just after an injection, if nobody is answered meanwhile
+STALL = 250_000  # this long is enough just after an injection, if nobody is answered meanwhile
 _ODDS = 300  # against chance, for a burst to count
 _ODDS_IF_FLAWLESS = 10  # enough for a burst that begins with the injection, if its symptom never occurs otherwise
 _ODDS_TO_SUSPECT = 5  # a weaker burst does not count, but it prevents a pass
@@ -52,6 +52,12 @@ class Outage(NamedTuple):
     longest: float  # with the failures that may or may not be usual ones
     silence: float  # the longest time without a good answer, from the return of service until the undo
     resolution: float  # by how much the time between requests may lengthen a duration
+    backlog_time: float = inf  # if the load ended amid late work: from `start` until that was done
+
+    @property
+    def seen_duration(self) -> float:
+        """The duration, or its lower bound if only the load's end kept service from being seen to return."""
+        return min(self.duration, self.backlog_time)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -122,9 +128,12 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
     if not outages:
         return None
     gaps: list[ServiceGap] = [
-        {"start": round(outage.start), "duration": _round_if_finite(outage.duration)} for outage in outages
+        {"start": round(outage.start), "duration": _round_if_finite(outage.seen_duration)} for outage in outages
     ]
-    longest = max(outage.duration for outage in outages)
+    for gap, outage in zip(gaps, outages, strict=True):
+        if outage.seen_duration < outage.duration:
+            gap["is_cut"] = True
+    longest = max(outage.seen_duration for outage in outages)
     figure: TimeWithoutService = {
         "longest": _round_if_finite(longest),
         "resolution": round(max(outage.resolution for outage in outages)),
@@ -133,7 +142,7 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
     # Witnesses bound an outage between 3 s and 4 s. The figure is 4 s, and its resolution grows by 1 s.
     witness_margin = 0.0
     if run.ends:
-        best_case = max(outage.duration for outage in measure_outages(run, measures, assume_earliest=True))
+        best_case = max(outage.seen_duration for outage in measure_outages(run, measures, assume_earliest=True))
         witness_margin = longest - best_case if longest > best_case else 0.0
         figure["resolution"] += _round_if_finite(witness_margin) or 0
     may_hide_late_work = not longest and is_work_untimed(run, measures)
@@ -141,6 +150,7 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
         figure.update({"longest": None, "unmeasured": ["longest"]})
         for gap in gaps:
             gap["duration"] = None
+            gap.pop("is_cut", None)
     return figure
 
 
@@ -209,7 +219,7 @@ def _read_requests(run: Run, measures: Measures, faults: Sequence[ActiveFault]) 
 
     usual_latencies = latency[is_served & (ended < faults[0].started) & np.isfinite(latency)]
     median, p90 = np.quantile(usual_latencies, (0.5, 0.9)) if len(usual_latencies) else (0.0, 0.0)
-    slow_limit = max(_STALL, _SLOW_FACTOR * float(p90))
+    slow_limit = max(STALL, SLOW_FACTOR * float(p90))
     is_stalled = _flag_stalled(sent, ended[is_answered], faults)
     is_slow = latency > np.where(is_stalled, slow_limit, max(slow_limit, _HANG))
     is_late = is_answered & (is_slow | ~is_served)
@@ -232,10 +242,10 @@ def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[ActiveFau
     A pause of half a second is then seen. A failover that adds as much to each request is no outage.
     """
     answers = np.append(np.sort(answer_times), inf)
-    is_stalled = answers[np.searchsorted(answers, sent)] - sent > _STALL
+    is_stalled = answers[np.searchsorted(answers, sent)] - sent > STALL
     is_onset = np.zeros(len(sent), bool)
     for fault in faults:
-        is_onset |= (sent >= fault.started - _STALL) & (sent < fault.injected + _STALL)
+        is_onset |= (sent >= fault.started - STALL) & (sent < fault.injected + STALL)
     return np.asarray(is_stalled & is_onset)
 
 
@@ -371,9 +381,11 @@ def _measure_outage(
     worst = max(counted, key=lambda span: span.duration, default=None)
     last_return = max((span.end for span in counted), default=fault.started)
     seen_ends = [span.candidate.end for span in counted if span.candidate.end.first_seen_up < inf]
+    start = worst.start if worst else fault.started
+    ends_in_backlog = worst and worst.end == inf and requests.is_late[window & ~requests.is_good][-1]
     return Outage(
         fault,
-        start=worst.start if worst else fault.started,
+        start=start,
         first_return=max((span.end for span in counted if span.start == fault.started), default=fault.started),
         parts=len(starts),
         duration=worst.duration if worst else 0.0,
@@ -381,6 +393,7 @@ def _measure_outage(
         longest=max((span.duration for span in spans), default=0.0),
         silence=_measure_silence(requests, last_return, min(fault.undoing, float(sent[-1]))),
         resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
+        backlog_time=float(requests.ended[window & requests.is_late].max()) - start if ends_in_backlog else inf,
     )
 
 

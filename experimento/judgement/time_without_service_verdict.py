@@ -18,7 +18,7 @@ from experimento.judgement.models import RequirementResult
 from experimento.judgement.requirements import COMPLIES, make_result
 from experimento.judgement.time_without_service import Outage, measure_outages
 from experimento.judgement.witness_times import describe_resolution, explain_coarse_times, is_work_untimed
-from experimento.judgement.wording import UNTIMED_WORK
+from experimento.judgement.wording import UNTIMED_WORK, WORK_DONE_AFTER_LOAD
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -49,7 +49,7 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
         doubt = _explain_missing_evidence(run, outages, unknown) or _explain_weak_evidence(requirement, run, outages)
     decided = Verdict.NOT_MET if is_refuted else Verdict.MET
 
-    longest = max(outage.duration for outage in outages)
+    longest = max(outage.seen_duration for outage in outages)
     description = _describe_longest(longest, outages)
     if is_refuted and longest == inf and run.ends and (least := max(best.duration for best in best_case)) < inf:
         longest = least  # service was back, but the witnesses show only how soon it can have been
@@ -90,6 +90,8 @@ def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:
     if longest == inf:
         return _("no se vio volver el servicio")
     time = format_duration(longest)
+    if any(outage.duration == inf for outage in outages):
+        return _(WORK_DONE_AFTER_LOAD, time=time)
     injections = len(outages)
     if any(outage.parts > 1 for outage in outages):
         parts = sum(outage.parts for outage in outages if outage.duration)

@@ -58,16 +58,6 @@ def count_values(run: Run) -> ValueCounts | None:
     return {"pointer": clean(pointer), "start": start, "span": span, "faults": faults, "rows": rows}
 
 
-def has_new_main_value(counts: ValueCounts | None) -> bool:
-    """Return whether most responses during the fault had a value that none had before, as after a failover."""
-    periods = [row["periods"] for row in counts["rows"] if "periods" in row] if counts else []
-    if not any(period["before"]["count"] for period in periods):
-        return False
-    during = sum(period["during"]["count"] for period in periods)
-    new_during = sum(period["during"]["count"] for period in periods if not period["before"]["count"])
-    return new_during > during / 2
-
-
 def _group_requests(records: list[Record]) -> dict[RowKey, Flags]:
     """Flag the requests of each row: the most frequent values in alphabetical order, and then each `NoValue`."""
     frequencies = Counter(record.value for record in records if record.value is not None)

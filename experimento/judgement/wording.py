@@ -78,7 +78,8 @@ CLOSED = N_(
     "modelo cerrado: cada usuario espera su respuesta antes de volver a pedir. Durante un corte se envían "
     "menos peticiones, y el corte parece menor. Una carga abierta sí juzga «el {share} del tiempo»"
 )
-UNTIMED_WORK = N_("no se midió cuándo terminó el trabajo; añada «deadline» a [require] y repita la ejecución")
+UNTIMED_WORK = N_("no se midió cuándo terminó el trabajo")
+WORK_DONE_AFTER_LOAD = N_("el trabajo atrasado se terminó {time} después de la inyección, ya acabada la carga")
 BY_TIME = N_("un corte dura hasta la siguiente petición servida; sin intervalo de confianza")
 NEW_LOOK = N_(
     "no repita la ejecución sin cambios para ver si cumple. En diez intentos de {n} peticiones, un servicio justo en "
@@ -329,17 +330,11 @@ def describe_interval(low: float | None, high: float | None) -> str:
 
 
 def describe_served_counts(good: int | None, total: int, stray: int) -> str:
-    """Describe the requests that count for masking, of which `stray` failed outside the faults."""
+    """Describe the requests that count for masking, of which `stray` were not served outside the faults."""
     served = _("{good} de {total} servidas durante el fallo", good=count(good), total=count(total - stray))
     if not stray:
         return served
-    return ngettext(
-        "{served}, y {n} fallida fuera de él",
-        "{served}, y {n} fallidas fuera de él",
-        stray,
-        served=served,
-        n=count(stray),
-    )
+    return _("{served}, y {n} sin servir fuera de él", served=served, n=count(stray))
 
 
 def explain_small_sample(worth: float) -> str:
@@ -357,7 +352,7 @@ def explain_missing_interval(share: Share, summary: Summary) -> str:
         return _("no se sabe cómo terminó ninguna petición")
     has_failed = "cause" in summary and share["good"] < share["total"]
     if has_failed and share["total"] >= MIN_EFFECTIVE_SIZE and not summary["run"]["plan"].get("outage"):
-        return _("sin intervalo, porque los fallos llegaron juntos")
+        return _("sin intervalo, porque las no servidas llegaron juntas")
     return explain_small_sample(share["total"] / share["effect"])
 
 
@@ -422,7 +417,7 @@ def format_observed(item: RequirementResult) -> str:
 def explain_plain_failure(spent: float) -> str:
     """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
     return _(
-        "hubo {n} veces los fallos que permite el requisito, demasiados para ser mala suerte",
+        "se gastó {n} veces el margen que permite el requisito, demasiado para ser mala suerte",
         n=count(int(spent)),
     )
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import psutil
 
@@ -140,14 +141,35 @@ def _is_fork(pid: int, parent: int) -> bool:
     return True
 
 
+def list_listeners() -> dict[int, set[int]]:
+    """Return the TCP ports that are being listened on, each with the PIDs that the system shows for it."""
+    listeners: dict[int, set[int]] = {}
+    for pid, connection in _list_sockets():
+        if connection.status == psutil.CONN_LISTEN:
+            listeners.setdefault(connection.laddr.port, set()).update([pid] if pid else [])
+    return listeners
+
+
+def list_serving_processes(process: psutil.Process, port: int) -> list[psutil.Process]:
+    """Return the workers to which a process has handed its port, or else itself. A reloader serves nobody."""
+    with suppress(*DENIED):
+        workers = [child for child in process.children() if _has_listener(child, port)]
+        return [server for worker in workers for server in list_serving_processes(worker, port)] or [process]
+    return []
+
+
 def _find_owners(matches: Callable[[object], bool]) -> set[int]:
     """Return the PIDs of the processes that have a matching TCP socket."""
+    return {pid for pid, connection in _list_sockets() if pid and matches(connection)}
+
+
+def _list_sockets() -> list[tuple[int | None, Any]]:
+    """Return each TCP socket with its PID, which is None for another user's."""
     try:
-        return {
-            connection.pid for connection in psutil.net_connections("tcp") if connection.pid and matches(connection)
-        }
+        return [(connection.pid, connection) for connection in psutil.net_connections("tcp")]
     except DENIED:  # macOS shows the whole table only to root
-        return {process.pid for process in psutil.process_iter() if any(map(matches, _list_connections(process)))}
+        processes = psutil.process_iter()
+        return [(process.pid, connection) for process in processes for connection in _list_connections(process)]
 
 
 def _has_listener(process: psutil.Process, port: int) -> bool:

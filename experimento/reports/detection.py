@@ -20,6 +20,7 @@ from experimento.judgement.models import (
 )
 from experimento.judgement.wording import (
     UNTIMED_WORK,
+    WORK_DONE_AFTER_LOAD,
     describe_interval,
     describe_served_counts,
     explain_added_answers,
@@ -97,6 +98,9 @@ def _describe_time_without_service(figure: TimeWithoutService, *, is_untimed: bo
     if figure["longest"] is None:
         time = "∞"
         notes = [_("no se vio volver el servicio")]
+    elif any(gap.get("is_cut") for gap in figure["gaps"]):
+        time = "≥ " + format_duration(figure["longest"])
+        notes = [_(WORK_DONE_AFTER_LOAD, time=format_duration(figure["gaps"][-1]["duration"]))]
     else:
         time = format_duration(figure["longest"])
         notes = [_("resolución: {time}", time=format_duration(figure["resolution"]))]

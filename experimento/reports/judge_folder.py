@@ -77,11 +77,12 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
 
 
 def store_fault_times(folder: Path, run: Run, times: FaultTimes | None) -> None:
-    """Judge a run with `count_by` again, with the times of its single fault, and keep them for later reports.
+    """Judge a run with `count_by` or signs again, with the times of its single fault, and keep those for later reports.
 
-    The load does not know when a killed process was back, so its own "during" may end too early.
+    The load does not know when a killed process was back, so its own "during" may end too early. It may also have
+    ended before the undo, which completes some signs.
     """
-    if times is None or run.observations is not None or "count_by" not in run.plan:
+    if times is None or run.observations is not None or not ("count_by" in run.plan or run.signs):
         return
     records.write_document(folder / records.FAULT_TIMES, times)
     judge_folder(folder, ())

@@ -1,7 +1,7 @@
 """`detection.json`: the repetitions of a fault, and the monitor's reports as an observer saw them.
 
-A fault that is injected once has `injection.json` instead. `incidents.json` has the incidents that the suite's
-monitor recorded during the run.
+A fault that is injected once has `injection.json` instead. `signs.json` has what this machine showed of a user's
+`inject`. `incidents.json` has the incidents that the suite's monitor recorded during the run.
 
 Timestamps and durations are microseconds on the observer's clock, so the monitor's own clock does not matter.
 """
@@ -17,6 +17,7 @@ from experimento.runs.validation import Integer, Number, Text
 
 DETECTION = "detection.json"
 INJECTION = "injection.json"
+SIGNS = "signs.json"
 STOP = "stop"  # in the run folder: the repetitions are over, so the load ends
 
 SightingOutcome = Literal["seen", "missed", "unobserved"]
@@ -31,6 +32,7 @@ ObstacleCode = Literal[
     "refuted",  # the remaining repetitions could not have changed the verdict
     "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
+    "unseen",  # nothing showed that the user's `inject` broke anything
     "gap",  # the alarm or the fault may be among lines that were not read; the detail says why
     # Only for the faults that a system makes itself:
     "no_fault",  # no line matched `line`; the detail is the last one
@@ -126,6 +128,37 @@ class Injection(TypedDict):
 
     injected: Integer  # the injection returned
     undoing: Integer | None  # the undo began; None if it has not
+
+
+SignCode = Literal[
+    "ended",  # a process ended; the detail names it
+    "stopped",  # or was suspended
+    "port",  # a port lost its processes, and had others after the undo; the detail is its number
+    "alarm",  # the monitor reported a fault that was injected once
+]
+
+
+class Sign(TypedDict):
+    """Something that happened at a user's `inject`, and so shows that it broke a component."""
+
+    injection: Integer  # its number in the run, from 0
+    code: SignCode
+    detail: Text
+
+
+class _SignsFile(TypedDict):
+    signs: list[Sign]
+
+
+def write_signs(run: Path, signs: Sequence[Sign]) -> None:
+    """Write the signs to a run folder. An empty list says that nothing has shown its fault. Raises OSError."""
+    records.write_document(run / SIGNS, {"signs": list(signs)})
+
+
+def read_signs(run: Path) -> list[Sign] | None:
+    """Return a run's signs; None if none were looked for. Raises UnreadableRun."""
+    document = records.read_model(run / SIGNS, _SignsFile)
+    return None if document is None else document["signs"]
 
 
 def write_observations(run: Path, observations: Observations) -> None:

@@ -10,7 +10,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import DEADLINE, Status
 from experimento.runs import detection, events, records, trails
-from experimento.runs.detection import Injection, MonitorIncident, Observations
+from experimento.runs.detection import Injection, MonitorIncident, Observations, Sign
 from experimento.runs.events import Event
 from experimento.runs.fault_record import FaultRecord, build_fault_record
 from experimento.runs.latency import HOPS
@@ -40,6 +40,7 @@ class Run:
     injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
     fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
     ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
+    signs: Sequence[Sign] | None = None  # None: none were looked for
     detection: FaultRecord | None = field(init=False, repr=False, compare=False)  # the `observations`, typed
 
     def __post_init__(self) -> None:
@@ -122,7 +123,8 @@ def read_run(path: Path) -> Run:
     injection = records.read_model(folder / detection.INJECTION, Injection)
     fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
     ends = trails.read_end_bounds(folder) if run_trails and plan.get("timed_by_witness") else {}
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times, ends)
+    signs = detection.read_signs(folder)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times, ends, signs)
 
 
 def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

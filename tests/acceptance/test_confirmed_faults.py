@@ -92,17 +92,25 @@ def test_a_component_must_work_before_the_fault_and_after_it(tmp_path, payments,
 @pytest.mark.parametrize(
     ("options", "keys", "exit_code", "masking"),
     [
-        (["--require", "misses==0"], {}, Exit.NOT_MET, "no concluyente"),
-        ([], {}, Exit.MET, "cumple"),
+        (["--require", "misses==0"], {}, Exit.INCONCLUSIVE, "no concluyente"),
+        ([], {}, Exit.INCONCLUSIVE, "no concluyente"),
         (["--require", "misses==0"], {"confirm_command": "test ! -e broken"}, Exit.NOT_MET, "cumple"),
     ],
 )
-def test_a_fault_that_nothing_noticed_opens_with_a_doubt(tmp_path, payments, *, options, keys, exit_code, masking):
+def test_a_fault_that_nothing_showed_decides_nothing(tmp_path, payments, *, options, keys, exit_code, masking):
     code, answer = run_fault(tmp_path, payments, *options, inject="touch broken", undo="rm broken", **keys)
     assert code == exit_code, answer
     assert f"masked>=50%: {masking}" in answer
-    assert ("2 veces. ≈ Aviso: nada confirma que «inject»" in answer) is not bool(keys)
+    assert ("nada mostró que «inject» rompiera algo: añada al [[fault]] confirm_url =" in answer) is not bool(keys)
     assert ("eso demuestra" in answer) is bool(keys)
     page = next(tmp_path.glob("runs/*/faults.html")).read_text()
     marks = re.findall(r'<rect class="injected" [^>]* y="(-\d+)" [^>]* height="(\d+)"', page)
     assert [int(y) + int(height) < 0 for y, height in marks] == [True, True]  # above the requests
+
+
+def test_killing_only_the_reloader_is_no_sign_and_stops_the_repetitions(tmp_path, payments):
+    inject = "kill -9 $(cat payments.pid) || true"
+    code, answer = run_fault(tmp_path, payments, "--repeat", "20", inject=inject, undo="true", lasts="1s")
+    assert code == Exit.INCONCLUSIVE, answer
+    assert "se hicieron 3 de 20 repeticiones" in answer
+    assert is_up(payments)

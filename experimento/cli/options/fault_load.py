@@ -41,6 +41,7 @@ OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _AFTER = 10.0  # least seconds of load after a fault is undone
+_COMMANDS = 1.5  # seconds that `inject` and `undo` take from the time in which the recovery is watched
 _LONGEST_HOLD = 600  # seconds for which a fault is held to prove a requirement, unless its file says otherwise
 _BEYOND_LIMIT = 2.0  # seconds for which a fault outlasts the limit of `time_without_service`
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
@@ -102,7 +103,7 @@ def plan_load(
     faults = [_set_hold_time(fault, required, system, repeat, 1.1 * to_mask / get_rate(sample)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
     baseline = _size_baseline(masked, system, get_rate(sample))
-    after_injection = max(fault.lasts for fault in faults) + max(_AFTER, values.get("recovers") or 0)
+    after_injection = max(fault.lasts + max(_AFTER, fault.recovers + _COMMANDS) for fault in faults)
     if is_computed:
         needed = count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE)
         seconds_needed = needed / get_rate(sample) + _count_excluded_seconds(faults, windows)

@@ -1,5 +1,6 @@
 """Witnesses time the work of generated queue systems, and no verdict contradicts the system's own record."""
 
+import re
 from bisect import bisect_left
 from dataclasses import replace
 from math import inf
@@ -10,6 +11,7 @@ from experimento.judgement.summary import summarize
 from experimento.reports import formats
 from experimento.runs.trails import EndBounds
 from experimento.stats.requirements import parse_requirement
+from tests.support.made_outage import INJECTION, at
 from tests.support.queue_systems import QueueSystem, draw_system, simulate_run
 from tests.support.seeds import read_seeds
 
@@ -107,3 +109,22 @@ def test_untimed_work_keeps_its_verdict_and_gets_no_time():
     assert "sin medir cuándo" in page
     assert "respondidas en" not in page
     assert "time_without_service,longest,True" in formats.render(judge(untimed), "csv")
+
+
+def test_work_that_was_done_after_the_load_gives_a_lower_bound():
+    simulation = simulate_run(QueueSystem(outage=12.0, job_time=0.02), seconds=INJECTION + 12.5)
+    summary = judge(simulation.run, ["time_without_service<2s", "time_without_service<60s"])
+    figure = summary["time_without_service"]
+
+    assert figure["longest"] == pytest.approx(max(simulation.ends.values()) - at(INJECTION), abs=100_000)
+    assert figure["gaps"][0]["is_cut"]
+    assert [result["verdict"] for result in summary["requirements"]] == ["not_met", "inconclusive"]
+    page = formats.render(summary, "html")
+    assert "el trabajo atrasado se terminó" in page
+    assert "no se vio volver" not in page
+
+
+@pytest.mark.parametrize("system", [QueueSystem(), QueueSystem(outage=2.6), QueueSystem(takeover=0, slow_share=0.01)])
+def test_work_that_was_only_late_is_not_called_failed(system):
+    report = formats.render(judge(simulate_run(system, 60).run, ["service>=99%", "masked>=90%"]), "text")
+    assert not re.search(r"fallos|fallaron|fallida(?!s 0)", report)

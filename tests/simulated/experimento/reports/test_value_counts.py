@@ -14,8 +14,10 @@ from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
 from experimento.faults.report_json import serialise_fault_run
 from experimento.faults.runner import FaultRun
+from experimento.judgement.fault_signs import list_signs
+from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize
-from experimento.judgement.value_counts import MOST_LISTED, count_values, has_new_main_value
+from experimento.judgement.value_counts import MOST_LISTED, count_values
 from experimento.reports.formats import render
 from experimento.reports.judge_folder import judge_folder, store_fault_times
 from experimento.runs.events import Event, EventKind
@@ -177,4 +179,4 @@ def test_no_value_becomes_markup_or_a_formula():
 )
 def test_answers_that_move_to_a_new_value_show_that_the_fault_acted(during, has_moved):
     run = add_fault(make_run(f"aaaaa{during}aaaaa"), 5, 10)
-    assert has_new_main_value(count_values(run)) is has_moved
+    assert any(list_signs(replace(run, signs=[]), measure_run(run))) is has_moved

@@ -1,0 +1,170 @@
+"""Look for signs that a user's `inject` broke something: on this machine's processes and ports, and on the monitor.
+
+Nothing here sends a request or a signal. `judgement/fault_signs.py` adds what the load's own requests show.
+
+A process that has nothing to do with the system may end at any time. So the end of a server counts only if it comes at
+once, on a machine where none ends unprovoked, or if its port has a server again after `undo`.
+"""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+from comun.errors import SuiteError
+from experimento.faults.observers import MonitorView, ReportedState
+from experimento.faults.observers.observer import StateObserver
+from experimento.processes.find import is_table_running
+from experimento.processes.machine import DENIED, list_listeners, list_serving_processes
+from experimento.processes.pids import find_main_pids
+from experimento.processes.waiting import wait_until
+from experimento.runs import detection
+from experimento.runs.detection import Sign, SignCode
+from experimento.supervision.protection import list_own_pids
+from experimento.system.file.schema import Process
+from experimento.system.reading import System
+
+_AT_ONCE = 0.25  # seconds after `inject` has returned, for a signal to take effect
+_RETURN = 5.0  # seconds after `undo` for a port to be open again
+
+
+class SignWatch:
+    """The signs of one experiment's injections. Create it before the first, and call its steps around each."""
+
+    def __init__(self, system: System, now: Callable[[], int], monitor: MonitorView | None = None) -> None:
+        """`monitor` is for a fault that is injected once. A repeated one has its alarms recorded anyway."""
+        self.signs: list[Sign] = []
+        self._system = system
+        self._folder: Path | None = None
+        self._injection = -1
+        self._ports = set(list_listeners())  # from before the run
+        self._servers = _find_servers(self._ports)
+        self._is_quiet = True  # no server has ended without an injection
+        self._declared: list[psutil.Process] = []  # of the `[[process]]` tables
+        self._containers: list[Process] = []  # the running tables that only commands reach
+        self._emptied_ports: set[int] = set()
+        self._monitor = monitor
+        self._observer = StateObserver(monitor, now) if monitor else None
+        self._has_new_alarm()  # it passes the monitor's earlier lines
+
+    def before_injection(self, folder: Path) -> None:
+        """Note what is running. The signs go to the run in `folder`."""
+        if self._injection < 0:
+            self._is_quiet = not any(map(_has_ended, self._list_servers()))
+        if self._has_new_alarm():  # with no fault, so its next one may be false too
+            self._observer = None
+        self._injection += 1
+        self._folder = folder
+        self._servers = _find_servers(self._ports)
+        tables = self._system.tables.process
+        self._declared = [process for table in tables if not table.has_commands for process in self._find(table)]
+        self._containers = [table for table in tables if table.has_commands and is_table_running(self._system, table)]
+        detection.write_signs(folder, self.signs)
+
+    def after_injection(self) -> None:
+        mortal = [*self._declared, *(self._list_servers() if self._is_quiet else ())]
+        if not wait_until(lambda: self._check_processes(mortal), _AT_ONCE):
+            self._check_containers()
+
+    def before_undo(self) -> None:
+        """Look again, since a graceful shutdown or an alarm takes its time."""
+        self._emptied_ports = set()
+        if self._is_shown() or self._check_processes(self._declared) or self._check_containers():
+            return
+        if self._has_new_alarm():
+            self._add("alarm", "")
+            return
+        open_ports = list_listeners()
+        for port, servers in self._servers.items():
+            if port not in open_ports or (servers and all(map(_has_ended, servers))):
+                self._emptied_ports.add(port)
+
+    def after_undo(self) -> None:
+        def check_ports() -> bool:
+            reopened = self._emptied_ports & list_listeners().keys()
+            return bool(reopened) and self._add("port", str(min(reopened)))
+
+        if self._emptied_ports:
+            wait_until(check_ports, _RETURN)
+
+    def close(self) -> None:
+        if self._monitor:
+            self._monitor.close()
+
+    def _list_servers(self) -> list[psutil.Process]:
+        return [server for servers in self._servers.values() for server in servers]
+
+    def _find(self, table: Process) -> Iterable[psutil.Process]:
+        """Yield a table's main processes, but none that only started a server: a reloader's child outlives it."""
+        servers = set(self._list_servers())
+        for pid in find_main_pids(table, self._system.folder, self._system.journals):
+            with suppress(*DENIED):
+                main = psutil.Process(pid)
+                is_launcher = main not in servers and not servers.isdisjoint(main.children(recursive=True))
+                if not (is_launcher or _is_stopped(main)):
+                    yield main
+
+    def _check_processes(self, mortal: Iterable[psutil.Process]) -> bool:
+        """Record whether one of these has ended, or any watched process has been suspended."""
+        for process in mortal:
+            if _has_ended(process):
+                return self._add("ended", str(process.pid))
+        for process in (*self._declared, *self._list_servers()):
+            if _is_stopped(process):
+                return self._add("stopped", str(process.pid))
+        return False
+
+    def _check_containers(self) -> bool:
+        ended = (table.name for table in self._containers if not is_table_running(self._system, table))
+        return any(self._add("ended", name) for name in ended)
+
+    def _has_new_alarm(self) -> bool:
+        """Read the monitor, and return whether it has said "down" since the last reading."""
+        if (observer := self._observer) is None:
+            return False
+        known_changes = len(observer.changes)
+        observer.is_down &= observer.shows_up  # without an `up` pattern, an old "down" would last for ever
+        with suppress(SuiteError):
+            observer.poll()
+        return any(change.state is ReportedState.DOWN for change in observer.changes[known_changes:])
+
+    def _is_shown(self) -> bool:
+        return any(sign["injection"] == self._injection for sign in self.signs)
+
+    def _add(self, code: SignCode, detail: str) -> bool:
+        self.signs.append({"injection": self._injection, "code": code, "detail": detail})
+        if self._folder:
+            with suppress(OSError):  # it must not prevent the undo; without the sign, the run is inconclusive
+                detection.write_signs(self._folder, self.signs)
+        return True
+
+
+def _find_servers(ports: Iterable[int]) -> dict[int, list[psutil.Process]]:
+    """Return the user's running servers on those of the ports that are open. Docker's ports may have none."""
+    user = psutil.Process().username()
+    listeners = list_listeners()
+    servers: dict[int, list[psutil.Process]] = {port: [] for port in ports if port in listeners}
+    for port, members in servers.items():
+        for pid in listeners[port] - list_own_pids():
+            with suppress(*DENIED):
+                if (process := psutil.Process(pid)).username() == user:
+                    members += [server for server in list_serving_processes(process, port) if not _is_stopped(server)]
+    return servers
+
+
+def _read_status(process: psutil.Process) -> str:
+    try:
+        return str(process.status()) if process.is_running() else psutil.STATUS_DEAD
+    except psutil.NoSuchProcess:
+        return psutil.STATUS_DEAD
+    except DENIED:
+        return psutil.STATUS_RUNNING
+
+
+def _has_ended(process: psutil.Process) -> bool:
+    return _read_status(process) in (psutil.STATUS_DEAD, psutil.STATUS_ZOMBIE)
+
+
+def _is_stopped(process: psutil.Process) -> bool:
+    return _read_status(process) == psutil.STATUS_STOPPED

@@ -1,0 +1,153 @@
+"""A requirement under a user's `inject` is met only if something showed the fault."""
+
+import random
+from dataclasses import replace
+
+import pytest
+
+from experimento.judgement.summary import summarize
+from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.run_folder import Run
+from experimento.stats.requirements import parse_requirement
+from tests.support.made_outage import INJECTION, Service, at, simulate_load
+
+REQUIREMENTS = ("masked>=90%", "service>=80%", "p50<1s", "failed<=200", "time_without_service<5s")
+
+
+def judge(run, *texts):
+    return summarize(run, [parse_requirement(text) for text in texts])
+
+
+def list_verdicts(run, *texts):
+    return [result["verdict"] for result in judge(run, *texts)["requirements"]]
+
+
+def load(service=None, **options):
+    return replace(simulate_load(service or Service(), **options), signs=[])
+
+
+def test_nothing_is_met_under_a_fault_that_nothing_showed():
+    summary = judge(load(), *REQUIREMENTS)
+
+    assert {result["verdict"] for result in summary["requirements"]} == {"inconclusive"}
+    assert (summary["exit"], summary["fault_signs"]) == (2, [])
+    assert "confirm_url = " in summary["gaps"][0]
+
+
+def test_a_process_that_ended_shows_the_fault():
+    run = replace(load(), signs=[{"injection": 0, "code": "ended", "detail": "77"}])
+    summary = judge(run, *REQUIREMENTS)
+    assert (summary["verdict"], summary["fault_signs"]) == ("met", ["terminó el proceso 77"])
+
+
+@pytest.mark.parametrize(
+    ("keys", "verdict"), [(["fault.inject"], "inconclusive"), (["fault.inject", "fault.confirm_url"], "met")]
+)
+def test_a_stored_run_needs_signs_unless_its_file_confirmed_the_fault(keys, verdict):
+    run = simulate_load(Service())
+    entries = [{"key": key, "item": "crash", "value": "x"} for key in keys]
+    plan = {**run.plan, "fault": {"name": "crash", "action": "command"}, "experiment_file": entries}
+    assert list_verdicts(replace(run, plan=plan), "masked>=99%") == [verdict]
+
+
+@pytest.mark.parametrize(
+    "service",
+    [
+        Service(spans=((INJECTION, INJECTION + 0.1),), mode="refuse"),  # a failover that takes a moment
+        Service(spans=((INJECTION, INJECTION + 1.5),), mode="pause"),
+        Service(spans=((INJECTION, INJECTION + 10),), broken=0.04),
+        Service(spans=((INJECTION, INJECTION + 10),), broken=0.06, usual=0.01),
+    ],
+)
+def test_more_failed_or_hanging_requests_show_the_fault(service):
+    assert list_verdicts(load(service), "masked>=80%") == ["met"]
+
+
+def test_the_usual_failures_of_a_service_rarely_pass_for_a_fault():
+    runs = (load(Service(usual=usual), seed=seed) for usual in (0.001, 0.01, 0.05) for seed in range(30))
+    assert sum(bool(judge(run, "masked>=80%")["fault_signs"]) for run in runs) <= 3
+
+
+@pytest.mark.parametrize(
+    ("before", "during", "is_shown"),
+    [
+        (lambda _number: "a", lambda _number: "b", True),  # a spare takes over
+        (lambda number: "abc"[number % 3], lambda number: "bc"[number % 2], True),  # one of three replicas goes
+        (lambda number: "abc"[number % 3], lambda number: "abc"[number % 3], False),
+        (lambda number: random.Random(number).choice("abc"), lambda number: random.Random(number).choice("abc"), False),
+        (lambda number: "miss" if number < 30 else "hit", lambda _number: "hit", False),  # a cache warms up
+        (str, str, False),  # an id
+        (lambda number: str(number // 50), lambda number: str(number // 50), False),  # a clock
+    ],
+)
+def test_only_a_real_change_of_who_answers_shows_the_fault(before, during, is_shown):
+    run = load()
+    records = [
+        record._replace(value=(before if record.intended < at(INJECTION) else during)(number))
+        for number, record in enumerate(run.records)
+    ]
+    assert list_verdicts(replace(run, records=records), "masked>=95%") == ["met" if is_shown else "inconclusive"]
+
+
+def repeat(alarms, signs=(), failing=(), false_alarms=0):
+    """Return a run with an injection of 2 s every 5 s. The first request of each second fails in those of `failing`."""
+    repetitions = []
+    for number, has_alarm in enumerate(alarms):
+        start, undo = at(5 * number + 2), at(5 * number + 4)
+        seen = {"outcome": "seen", "after": start + 300_000, "at": start + 400_000}
+        missed = {"outcome": "missed", "after": start + 1_000_000, "at": None}
+        failure = {"start": start, "end": start + 1, "obstacle": None, **(seen if has_alarm else missed)}
+        recovery = {
+            "start": undo,
+            "end": undo + 1,
+            "outcome": "unobserved",
+            "after": undo,
+            "at": None,
+            "obstacle": None,
+        }
+        repetitions.append({"wait": 0, "failure": failure, "recovery": recovery})
+    observations = {
+        **{"fault": "crash", "source": "url", "monitor": "m", "seed": 0, "spread": 1, "period": None, "poll": 1},
+        **{"timeout": 1_000_000, "hold": 1_900_000, "planned": len(alarms), "repetitions": repetitions, "blind": 0},
+        **{"false_alarms": [{"at": at(0), "cleared": None}] * false_alarms, "healthy": 3_000_000 * len(alarms)},
+        **{"stopped": None, "unchecked": True},
+    }
+    records = []
+    for tick in range(100 * 5 * len(alarms)):
+        has_failed = tick // 500 in failing and tick % 500 in (200, 201, 202, 300)
+        outcome = RequestOutcome.REFUSED if has_failed else RequestOutcome.ACCEPTED
+        records.append(
+            Record(None, at(tick / 100 + 0.001), at(tick / 100 + 0.001), at(tick / 100 + 0.003), outcome, 200)
+        )
+    stored = [{"injection": number, "code": "ended", "detail": "77"} for number in signs]
+    return Run("crash", records, plan={"experiment": "shop", "model": "open"}, observations=observations, signs=stored)
+
+
+@pytest.mark.parametrize(
+    ("run", "verdict", "misses"),
+    [
+        (repeat([True] * 4), "met", 0),
+        (repeat([False] * 4), "inconclusive", None),
+        (repeat([True, False] * 2), "inconclusive", 0),  # every second `inject` may have broken nothing
+        (repeat([True, False] * 2, signs=[1]), "not_met", 1),
+        (repeat([True, False] * 2, failing=[1, 3]), "not_met", 2),
+    ],
+)
+def test_only_an_injection_that_something_showed_is_a_miss(run, verdict, misses):
+    summary = judge(run, "misses==0")
+    assert (summary["verdict"], summary["detection"]["misses"]["count"]) == (verdict, misses)
+    assert any("confirm_url" in gap for gap in summary["gaps"]) or verdict != "inconclusive"
+
+
+def test_an_unseen_injection_refutes_no_detection_time():
+    assert list_verdicts(repeat([False] * 20), "detection_p95<500ms") == ["inconclusive"]
+
+
+def test_injections_that_broke_nothing_do_not_dilute_the_one_that_did():
+    assert list_verdicts(repeat([True] * 20, failing=[0]), "masked>=99%") == ["met"]
+    assert list_verdicts(repeat([True] + [False] * 19, failing=[0]), "masked>=99%") == ["inconclusive"]
+
+
+def test_the_alarms_of_a_monitor_that_flaps_show_nothing():
+    assert list_verdicts(repeat([True, False] * 4, false_alarms=2), "service>=99%") == ["met"]
+    assert list_verdicts(repeat([True, False] * 4, false_alarms=60), "service>=99%") == ["inconclusive"]
