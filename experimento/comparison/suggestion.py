@@ -34,11 +34,16 @@ def suggest_comparison(folder: Path) -> str:
     earlier_tests = _iter_earlier_tests(folder, runs)
     latest_folder, latest_runs = next(earlier_tests, (folder, runs))
     changed = _find_changes(latest_runs, runs)
-    if changed.isdisjoint({Aspect.CODE, Aspect.SETTINGS}) and not _has_system_changed(latest_runs, runs):
+    by_fault = [compare_experiments([latest_runs[fault]], [run]) for fault, run in runs.items()]
+    of_system = [differences for differences in by_fault if differences.files or differences.of_system]
+    if Aspect.SETTINGS in changed or not all(differences.is_only_experiment_file for differences in of_system):
+        what = _("El sistema cambió desde la última prueba como esta.")
+    elif of_system:
+        what = _("El archivo del experimento cambió desde la última prueba como esta.")
+    else:
         return ""
-    command = _spell_command(latest_folder, folder, changed)
-    sentence = _("El sistema cambió desde la última prueba como esta. Para ver el antes y el después en una página:")
-    lines = [sentence, command]
+    sentence = _("{what} Para ver el antes y el después en una página:", what=what)
+    lines = [sentence, _spell_command(latest_folder, folder, changed)]
 
     # The latest run may be a failed attempt at the same tactic, which would exaggerate what the tactic buys.
     if _has_edits(latest_runs) and _has_edits(runs):
@@ -61,12 +66,6 @@ def _iter_earlier_tests(folder: Path, runs: RunsByFault) -> Iterator[tuple[Path,
 
 def _find_changes(earlier: RunsByFault, later: RunsByFault) -> set[Aspect]:
     return {aspect for fault in later for aspect in find_differences([earlier[fault], later[fault]])}
-
-
-def _has_system_changed(earlier: RunsByFault, later: RunsByFault) -> bool:
-    """Return whether something changed that needs no `--changed`, such as a file of another system."""
-    by_fault = (compare_experiments([earlier[fault]], [run]) for fault, run in later.items())
-    return any(differences.files or differences.of_system for differences in by_fault)
 
 
 def _has_edits(runs: RunsByFault) -> bool:

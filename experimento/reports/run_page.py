@@ -115,7 +115,7 @@ def _describe_service(summary: Summary, target: float | None, budget: str | None
     if service["effect"] > 1:
         notes.append(
             _(
-                "Los fallos llegan, o pueden llegar, en grupos: la muestra equivale a unas {n} peticiones "
+                "Las no servidas llegan, o pueden llegar, en grupos: la muestra equivale a unas {n} peticiones "
                 "independientes.",
                 n=count(service["total"] / service["effect"]),
             )

@@ -1,5 +1,6 @@
 """Build the report of a run as one document, and render it for a terminal. `run_page` has what only the page shows."""
 
+from bisect import bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
@@ -62,6 +63,7 @@ from experimento.runs.latency import PERCENTILES
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.metrics import Metric
+from experimento.stats.verdict import Verdict, count_requests_needed
 
 EXIT_TONES = {Exit.MET: Tone.GOOD, Exit.NOT_MET: Tone.BAD, Exit.INCONCLUSIVE: Tone.UNSURE, Exit.BROKEN: Tone.BROKEN}
 EXIT_COLOURS = {code: tone.colour for code, tone in EXIT_TONES.items()}
@@ -342,14 +344,26 @@ def get_service_target(summary: Summary) -> float | None:
 
 
 def describe_error_budget(summary: Summary) -> str | None:
-    """Describe the failures that occurred and the number that the `service` requirement allows."""
+    """Describe the requests that were not served, and how many a run of this size can have and still prove `service`.
+
+    Of 400 requests, 1 % is 4. But 399 of 400 do not prove 99 %, so none is allowed.
+    """
     service = summary["service"]
-    target = get_service_target(summary)
-    if target is None or service["good"] is None or not service["total"]:
+    result = next((item for item in summary["requirements"] if item["subject"] == "service"), None)
+    if result is None or service["good"] is None or summary["run"]["sequential"] or result["target"] >= 1:
         return None
-    allowed = int(round((1 - target) * service["total"], 6))  # 1 - 0.9 falls short of 0.1 in binary
-    failures = count(service["total"] - service["good"])
-    return _("Presupuesto de errores: fallos {spent}, permitidos {allowed}", spent=failures, allowed=count(allowed))
+    unserved = service["total"] - service["good"]
+    count_needed = partial(count_requests_needed, target=result["target"], outage=round(service["effect"]))
+    allowed = bisect_right(range(service["total"]), service["total"], key=count_needed) - 1
+    if result["verdict"] == Verdict.MET:
+        allowed = max(allowed, unserved)
+    if allowed < 0:  # the requirement's own line says what would decide it
+        return None
+    return _(
+        "Presupuesto de errores: sin servir {spent}; con estas peticiones, «cumple» admite hasta {allowed}",
+        spent=count(unserved),
+        allowed=count(allowed),
+    )
 
 
 def _describe_accounting(summary: Summary) -> list[str]:

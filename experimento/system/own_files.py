@@ -33,6 +33,7 @@ _DATED_FOLDER = re.compile(r"\d{8}-\d{6}-.+")
 _FOLDER_MARKS = (records.PLAN, "faults.json", "capacity.json", "pyvenv.cfg", "conda-meta", "PG_VERSION", "ibdata1")
 _GENERATED_FILES = (
     *("*.log", "*.log.*", "*.out", "*.pid", "*.pyc", "*.tmp", "*.swp", "*~", ".ds_store", "thumbs.db", ".git"),
+    *("pid", "pids", "*.pids", "*.bak", "*.orig", "#*#"),
     *("*.db", "*.db-*", "*.sqlite", "*.sqlite-*", "*.sqlite3", "*.sqlite3-*", "*.rdb", "*.aof", "*.dump"),
     *("celerybeat-schedule*", "logs.txt*", "call_center_status.txt*", ".coverage*"),
     *("latest", "compare.html", "report.html", "faults.html"),

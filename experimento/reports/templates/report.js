@@ -127,6 +127,10 @@
     return `${number(value, { maximumSignificantDigits: 3 })}\u202f${unit}`;
   };
 
+  // Return the indices of the values that no line reaches, as when requests are further apart than a step.
+  const isolated = (values) => [...values.keys()].filter((index) =>
+    values[index] !== null && (values[index - 1] ?? null) === null && (values[index + 1] ?? null) === null);
+
   // On a logarithmic axis, since an outage takes a thousand times as long as an answer. A point stands at the middle
   // of its step.
   function drawLatency(root) {
@@ -139,11 +143,11 @@
     return makeChart(root, {
       scales: { x: span, y: { distr: 3, range: [10 ** low, 10 ** high] } },
       axes: [elapsed(), axis({ size: 62, splits: () => decades, values: (_, ticks) => ticks.map(time) })],
-      series: [{}, ...shown.map(({ ink, rank }) => ({
+      series: [{}, ...shown.map(({ ink, rank, values }) => ({
         stroke: ink,
         width: rank === "p50" ? 2 : 1.5,
         dash: rank === "p50" ? [] : [5, 4],
-        points: { show: ends.length < 2 },
+        points: { show: false, size: rank === "p50" ? 5 : 4, fill: ink, filter: () => isolated(values) },
       }))],
       hooks: marked(),
     }, [starts.map((start) => start + timeline.step / 2), ...shown.map(({ values }) => values)]);

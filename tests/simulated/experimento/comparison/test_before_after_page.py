@@ -210,3 +210,14 @@ def test_a_second_attempt_is_also_compared_with_the_original_code(tmp_path: Path
 def test_the_short_report_names_an_edit_that_was_not_loaded() -> None:
     run = make_run(60, made_with={**SHIPPED, "unloaded_files": ["monitor/tasks.py"]})
     assert "monitor/tasks.py" in " ".join(list_brief_lines(summarize(run, [])))
+
+
+def test_an_edit_of_only_the_experiment_file_is_no_change_of_the_system(tmp_path: Path) -> None:
+    def write(name: str, start: str, **made_with: str) -> Path:
+        entries = [{"key": "process.start", "item": "worker", "value": start}]
+        return write_finished(tmp_path / name, experiment_file=entries, made_with={**SHIPPED, **made_with})
+
+    write("1-1-load", "celery worker", commit="c0ffee")
+    assert not suggest_comparison(write("1-2-load", "celery worker", commit="c0ffee", changes="a comment"))
+    suggestion = suggest_comparison(write("1-3-load", "./worker.sh", commit="c0ffee", changes="the key"))
+    assert suggestion.startswith("El archivo del experimento cambió")

@@ -254,7 +254,7 @@ def test_the_terminal_shows_accounting_both_availabilities_and_the_verdict_last(
 @pytest.mark.parametrize("form", ["text", "html"])
 def test_a_report_shows_how_much_of_the_error_budget_was_spent(form: str) -> None:
     run = make_run(500, fails=lambda number: number % 100 == 0)
-    assert "Presupuesto de errores: fallos 5, permitidos 50" in render(summary(run, "service>=90%"), form)
+    assert "sin servir 5; con estas peticiones, «cumple» admite hasta 36" in render(summary(run, "service>=90%"), form)
     assert "Presupuesto de errores" not in render(summary(run, "lost==0"), form)
 
 
@@ -410,3 +410,14 @@ def test_a_report_says_when_the_machine_code_or_settings_are_unknown() -> None:
     told = render(summary(make_run(100, made_with=other)), "text")
     assert "python 3.11.7 (son las de quien puso la carga" in told
     assert "Ajustes cambiados: no se saben" in told
+
+
+@pytest.mark.parametrize(("total", "allowed"), [(400, 0), (1_000, 3), (5_000, 36)])
+def test_one_more_failure_than_the_error_budget_allows_loses_the_verdict(total, allowed):
+    def judge(failures):
+        spacing = total // (failures + 1)
+        run = make_run(total, fails=lambda number: number % spacing == spacing - 1 and number < failures * spacing)
+        return summary(run, "service>=99%")
+
+    assert f"admite hasta {allowed}\n" in render(judge(0), "text")
+    assert [judge(allowed)["verdict"], judge(allowed + 1)["verdict"]] == ["met", "inconclusive"]
