@@ -4,6 +4,7 @@
     python replicas.py stop [SERVICE...]    crash them
     python replicas.py corrupt SERVICE...   make replicas compute wrong answers
     python replicas.py repair SERVICE...    make them right again
+    python replicas.py verify SERVICE...    exit with 1 unless each replica gives a right answer
 
 The services listen on PORT (5200) and the next four ports. PERIOD (seconds) and THRESHOLD configure the monitor.
 LATE_EVERY=6 gives it a flaw: it reports every sixth failure of a replica 6 seconds late.
@@ -208,13 +209,16 @@ def start(name: str) -> None:
 
 
 def main(command: str = "", *names: str) -> None:
-    if command not in ("start", "stop", "corrupt", "repair", "serve") or not set(names) <= set(SERVICES):
+    if command not in ("start", "stop", "corrupt", "repair", "verify", "serve") or not set(names) <= set(SERVICES):
         sys.exit(f"{__doc__}\nServices: {', '.join(SERVICES)}")
     for name in names or (SERVICES if command in ("start", "stop") else ()):
         if command == "serve":
             serve(name)
         elif command == "start":
             start(name)
+        elif command == "verify":
+            if call(name, "/multiply?a=6&b=7") != {"product": 42, "replica": name}:
+                sys.exit(f"{name} gives no right answer")
         elif is_running(name):
             call(name, f"/{command}", method="POST")
         elif command != "stop":

@@ -110,6 +110,8 @@ def _is_complete(recorded: Mapping[str, str] | None) -> bool:
 def _read_load(run: Run, _made_with: Provenance) -> dict[str, str] | None:
     # A plan without a deadline uses the default one.
     plan = {**run.plan, "deadline": run.deadline, "reconciled": run.reconciled}
+    if (entries := run.plan.get("experiment_file")) and all(entry["key"] != "name" for entry in entries):
+        plan["experiment"] = None  # it is only the name of a folder, such as `before` or `after`
     return {_(name): format_value(plan.get(key)) for key, name in LOAD_LABELS.items()}
 
 

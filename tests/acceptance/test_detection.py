@@ -261,7 +261,7 @@ def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tac
     (folder,) = terminal.runs.iterdir()
     summary = read(folder / "wrong-answer" / "latest" / "summary.json")
     reasons = " ".join(each["reason"] for each in summary["requests"]["reasons"])
-    assert ("nada confirma" in done.stdout) == (not reasons)  # no monitor was read
+    assert done.returncode == (Exit.MET if tactic == "vote" else Exit.NOT_MET), done.stdout
     assert all(part in (folder / "faults.html").read_text() for part in (f"/{tactic} · 10 ", "componente: replica-1"))
     assert ("respuesta incorrecta" in reasons) == (tactic == "failover"), done.stdout
     assert (summary["masked"]["ratio"] > 0.5) == (tactic == "vote")

@@ -221,3 +221,9 @@ def test_an_edit_of_only_the_experiment_file_is_no_change_of_the_system(tmp_path
     assert not suggest_comparison(write("1-2-load", "celery worker", commit="c0ffee", changes="a comment"))
     suggestion = suggest_comparison(write("1-3-load", "./worker.sh", commit="c0ffee", changes="the key"))
     assert suggestion.startswith("El archivo del experimento cambió")
+
+
+def test_two_copies_of_a_system_without_a_name_are_comparable(tmp_path: Path) -> None:
+    entries = [{"key": "put.url", "value": "http://127.0.0.1:8000/"}]
+    runs = [write_finished(tmp_path / name, experiment=name, experiment_file=entries) for name in ("before", "after")]
+    assert compare(*runs).return_value is Exit.MET
