@@ -254,6 +254,7 @@ class RecordLine(TypedDict):
     no_value: NotRequired[Text | None]
     excused: NotRequired[Integer | None]
     new_connection: NotRequired[bool | None]
+    after_success: NotRequired[bool | None]
 
 
 class FaultTimes(TypedDict):

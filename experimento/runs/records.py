@@ -64,7 +64,7 @@ class ConnectionMode(StrEnum):
     """What a load does with an HTTP connection that could carry another request."""
 
     KEEP = "keep"  # it reuses it, as a browser or a connection pool does
-    REPLACE = "replace"  # it opens another up to 20 times a second, so that a TCP balancer picks a replica again
+    REPLACE = "replace"  # after two requests or more it opens another, up to 20 times a second, for a TCP balancer
 
 
 class NoValue(StrEnum):
@@ -97,6 +97,7 @@ class Record(NamedTuple):
     no_value: NoValue | None = None  # with `count_by`, why the response has no `value`
     excused: int = 0  # microseconds that are no latency: the load chose to reconnect, or to try expired credentials
     new_connection: bool = False  # it opened the replacement of a connection that the load had closed
+    after_success: bool = False  # it failed on a connection that had carried an accepted request
 
     @property
     def lateness(self) -> int:
