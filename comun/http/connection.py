@@ -95,7 +95,9 @@ class Connection:
         self.is_partial = False  # the latest body was not read to its end
         self.discarding_since: float | None = None  # monotonic seconds; when the latest body passed `discard_after`
         self.opened = 0  # connections so far
+        self.responses = 0  # on the latest connection
         self.handshake = 0.0  # seconds spent on opening connections; the caller resets it
+        self.stays_open = False  # when idle, for `prepare_reuse`; the caller sets it before the first request
         self._omit = omit
         self._discard_after = discard_after
         self._timer = None if reads_whole else timer
@@ -108,6 +110,8 @@ class Connection:
         self._transport: asyncio.Transport | None = None
         self._is_reused = False
         self._is_spent = False  # the connection must not carry another request
+        self._must_reuse = False  # for the next request, however long it has been idle
+        self._is_reuse_forced = False  # the same for the current request
         self._last_response_at = 0.0  # monotonic seconds of the last response
         self._sent_at = 0.0
         self._connecting_since = 0.0  # seconds of `perf_counter`, which is precise on Windows too
@@ -117,6 +121,19 @@ class Connection:
         """Whether the connection could carry another request."""
         is_usable = self._session is not None and not self._is_spent
         return is_usable and self._transport is not None and not self._transport.is_closing()
+
+    @property
+    def awaits_reuse(self) -> bool:
+        """Whether the connection is open, and has carried only one request."""
+        return self.responses == 1 and self.is_open
+
+    async def prepare_reuse(self) -> bool:
+        """Have the next request reuse the connection, unless the server closes it. Return whether that took a pause."""
+        pause = self._destination.keep_alive.measure_pause(time.monotonic() - self._last_response_at)
+        if pause:
+            await asyncio.sleep(pause)
+        self._must_reuse = True
+        return bool(pause)
 
     async def exchange(
         self,
@@ -136,6 +153,8 @@ class Connection:
             headers = {"Authorization": login, **headers}
         if self._is_spent or not self._keeps_alive:
             await self.close()
+        self._is_reuse_forced = self._must_reuse
+        self._must_reuse = False
         await self._drop_if_stale()
         self._connecting_since = time.perf_counter()
         self._session = self._session or self._open_session()
@@ -145,7 +164,9 @@ class Connection:
             async with self._session.request(
                 method, url, headers=headers, data=body, allow_redirects=False, proxy=route.proxy, ssl=route.tls or True
             ) as response:
-                self._destination.keep_alive.record_response(time.monotonic() - self._sent_at)
+                elapsed = time.monotonic() - self._sent_at
+                self._destination.keep_alive.record_response(elapsed, is_reused=self._is_reused)
+                self.responses += 1
                 raw = await self._read_body(response, time_left)
                 self.is_partial = not response.content.at_eof()
                 # A server that was asked to close the connection need not say that it does.
@@ -239,7 +260,10 @@ class Connection:
             await asyncio.sleep(0)
         if self._transport is not None and not self._transport.is_closing():
             self._destination.keep_alive.record_open(idle)
-            if time.monotonic() - self._last_response_at > self._destination.keep_alive.limit:
+            if (
+                not self._is_reuse_forced
+                and time.monotonic() - self._last_response_at > self._destination.keep_alive.limit
+            ):
                 await self.close()
 
     def _open_session(self) -> aiohttp.ClientSession:
@@ -248,7 +272,8 @@ class Connection:
             limit=1,
             resolver=self._destination.resolver,
             use_dns_cache=False,
-            keepalive_timeout=2 * keep_alive.LONGEST,  # stay open past the reuse limit, to observe the server's timeout
+            # It stays open past the reuse limit, to observe the server's timeout.
+            keepalive_timeout=keep_alive.LONGEST_FIRST if self.stays_open else 2 * keep_alive.LONGEST,
         )
         return aiohttp.ClientSession(
             connector=connector,
@@ -269,6 +294,7 @@ class Connection:
         self._transport = transport
         if transport is not None and not self._is_reused:
             self.opened += 1
+            self.responses = 0
             self.handshake += time.perf_counter() - self._connecting_since
             self.certificate = transport.get_extra_info("peercert")
             protocol = cast("asyncio.Protocol", transport.get_protocol())
@@ -288,7 +314,9 @@ class Connection:
         except (aiohttp.ClientConnectionError, ConnectionError) as exc:
             idle = self._sent_at - self._last_response_at
             elapsed = time.monotonic() - self._sent_at
-            if self._is_reused and self._destination.keep_alive.record_close(idle, elapsed):
+            if self._is_reused and self._destination.keep_alive.record_close(
+                idle, elapsed, is_forced=self._is_reuse_forced
+            ):
                 raise ClientLimit(_("reutilizó una conexión inactiva justo cuando el servicio la cerraba")) from exc
             raise translate(exc) from exc
 

@@ -46,6 +46,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
 _LIMIT_CODES = (None, 403, 429, 503)  # how a limit of connections answers, if at all
+_FEW_FAILURES = 0.1  # share of the failures; such a limit spares the connections that it has admitted
 _SLOW_HANDSHAKE = 20_000  # microseconds
 _FEW_CONNECTIONS = 10  # a random balancer leaves one of three replicas without any of so many in 2 % of the loads
 
@@ -79,7 +80,11 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
             *list_caveats(run.plan, accounting, partly_read),
         ],
     }
-    if connection_warning := _warn_about_connections(run):
+    if may_limit_new_connections(run):
+        connection_warning = _(
+            "fallaron peticiones que estrenaban conexión; si el servicio no admite tantas conexiones nuevas, use "
+            "--connections keep"
+        )
         info["warnings"].append(connection_warning)
         info["connection_warning"] = connection_warning
     return info
@@ -181,27 +186,12 @@ def list_client_caveats(plan: RunPlan) -> list[str]:
     return caveats
 
 
-def _warn_about_connections(run: Run) -> str:
-    """Return one sentence if the way in which an open load connected may have hidden or caused failures, or "".
-
-    A service that closes every connection itself gets none by default: no client can reuse those.
-    """
-    plan = run.plan
-    sent = sum(record.sent is not None for record in run.records)
-    has_reused_none = 1 < sent <= plan.get("connections", 0)
-    if _have_new_connections_failed(_list_before_fault(run)):
-        if has_reused_none:
-            what = _("ninguna petición reutilizó una conexión, y algunas fallaron")
-        else:
-            what = _("fallaron peticiones que estrenaban conexión")
-        return _("{what}; si el servicio no admite tantas conexiones nuevas, use --connections keep", what=what)
-    if not has_reused_none or plan.get("model") != "open":
-        return ""
-    if any(record.new_connection for record in run.records):
-        return _("ninguna petición reutilizó una conexión; para probar también eso, use --connections keep")
-    if plan.get("is_connection_mode_chosen") and plan.get("connection_mode") == ConnectionMode.KEEP:
-        return _("ninguna petición reutilizó una conexión, pese a --connections keep")
-    return ""
+def may_limit_new_connections(run: Run) -> bool:
+    """Return whether the failures of a load look like those of a service that admits few new connections."""
+    records = _list_before_fault(run)
+    failures = [record for record in records if record.outcome is not RequestOutcome.ACCEPTED]
+    is_overload = sum(record.after_success for record in failures) > _FEW_FAILURES * len(failures)
+    return not is_overload and _have_new_connections_failed(records)
 
 
 def _list_before_fault(run: Run) -> list[Record]:

@@ -14,9 +14,10 @@ from comun.messages import Route, Status
 from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import group_reasons
+from experimento.judgement.circumstances import may_limit_new_connections
 from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import select_requests
-from experimento.judgement.measures import Measures, flag_late, flag_untimed
+from experimento.judgement.measures import Measures, flag_late, flag_untimed, sample_worse_new_connections
 from experimento.judgement.models import Accounting, Summary
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.wording import explain_added_answers, get_stage_title
@@ -47,6 +48,7 @@ class RequestFailure(StrEnum):
 
 
 _REFUSALS = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.SERVICE_UNAVAILABLE)
+_UNACCEPTED = (RequestFailure.REFUSED, RequestFailure.ERROR, RequestFailure.NO_CONNECTION, RequestFailure.TIMEOUT)
 _QUEUE_BY_HOP = {route.hop.name.lower(): route.queue for route in Route if route.hop}
 
 
@@ -171,7 +173,16 @@ def _explain_requests(run: Run, measures: Measures, failed: Flags, total: int, l
         cause += f"; {describe(other_failures[0])}"
     elif others := sum(len(groups[kind]) for kind in other_failures):
         cause += "; " + _("{n} más incumplen por otros motivos", n=count(others))
+    if _is_tied_to_new_connections(run, failed, failure):
+        cause += "; " + _("puede que el servicio limite las conexiones nuevas")
     return cause
+
+
+def _is_tied_to_new_connections(run: Run, failed: Flags, failure: RequestFailure) -> bool:
+    """Return whether a limit of new connections, which refuses them or makes them wait, would explain a failure."""
+    if failure is RequestFailure.LATE:
+        return sample_worse_new_connections(run, ~failed, np.ones_like(failed)) is not None
+    return failure in _UNACCEPTED and may_limit_new_connections(run)
 
 
 def _classify_unanswered(run: Run, record: Record) -> RequestFailure:

@@ -126,6 +126,7 @@ class _Exchange(NamedTuple):
     http: HttpAttempt
     excused: int = 0
     is_replacement: bool = False
+    connection_number: int = 0  # among those of its transport; 0 if it had no HTTP connection
 
 
 class LoadClient:
@@ -143,15 +144,18 @@ class LoadClient:
         count: int,
         replaces_connections: bool = False,
         replaces_for_suite: bool = False,
+        forces_reuse: bool = False,
     ) -> None:
         """Prepare a pool `lines` of `count` connections. `timeout` is in seconds and covers the whole request.
 
-        Replacements end once the system proves to be the suite, unless `replaces_for_suite` is set.
+        Replacements end once the system proves to be the suite, unless `replaces_for_suite` is set. If it
+        `forces_reuse`, a connection gets a second request however long it has been idle.
         Raises ConfigurationError for an invalid address.
         """
         self._system = system
         self._make_transport = make_transport_factory(system, rotates_addresses=replaces_connections)
         self._turnover = Turnover() if replaces_connections else None
+        self._forces_reuse = forces_reuse
         self._keeps_for_suite = system.is_suite and not replaces_for_suite
         self._request_table = system.tables.request
         self._makes_id = self._request_table.id is None
@@ -164,6 +168,7 @@ class LoadClient:
         self._idle_transports = lines
         self._count = count
         self._transports: list[RequestTransport] = []
+        self._last_good_connections: dict[RequestTransport, int] = {}
         self.latest = Answer(None)
         self.redirected = 0  # requests that were served after a redirect
         self.proxy = ""
@@ -185,6 +190,8 @@ class LoadClient:
     async def __aenter__(self) -> Self:
         self._transports = [self._make_transport() for _ in range(self._count)]
         for transport in self._transports:
+            if isinstance(transport, HttpTransport):
+                transport.connection.stays_open = self._forces_reuse
             self._idle_transports.put_nowait(transport)
         self._stalls = StallMeter()
         return self
@@ -236,7 +243,11 @@ class LoadClient:
             record = self._record_error(exchange, exchange.result, generated_id)
         if exchange.excused or exchange.is_replacement:
             record = record._replace(excused=exchange.excused, new_connection=exchange.is_replacement)
-        if exchange.http.refusals:
+        if record.outcome is RequestOutcome.ACCEPTED:
+            self._last_good_connections[transport] = exchange.connection_number
+        elif exchange.connection_number and exchange.connection_number == self._last_good_connections.get(transport):
+            record = record._replace(after_success=True)
+        if exchange.http.refusals or exchange.http.renewal:
             self.refusal_log.add_request(record, exchange.http.refusals, exchange.http.renewal)
         return record
 
@@ -251,6 +262,11 @@ class LoadClient:
         """Send a request and wait for its end. Replace its connection if it is due."""
         http = transport if isinstance(transport, HttpTransport) else None
         turnover = self._turnover
+        paused = 0
+        if http and self._forces_reuse and http.connection.awaits_reuse:
+            began = now()
+            if await http.connection.prepare_reuse():
+                paused = now() - began
         sent = now()
         turn = turnover.begin(http.connection, intended, sent) if http and turnover else Turn()
         stalled_before = self._stalls.total()
@@ -269,8 +285,11 @@ class LoadClient:
             self._turnover = None  # only the suite gives a check's id, and it needs no balancer
         if self._turnover:
             await self._turnover.end(http.connection, turn, done)
-        excused = round((min(http.connection.handshake, turn.allowance) + http.latest.wasted) * 1e6)
-        return _Exchange(result, intended, sent, done, stalled, http.reached, http.latest, excused, turn.is_replacement)
+        excused = paused + round((min(http.connection.handshake, turn.allowance) + http.latest.wasted) * 1e6)
+        sent -= paused  # the generator was not late
+        number = http.connection.opened if http.reached else 0
+        times = intended, sent, done, stalled
+        return _Exchange(result, *times, http.reached, http.latest, excused, turn.is_replacement, number)
 
     def _record_error(self, exchange: _Exchange, exc: Exception, generated_id: str) -> Record:
         error = _attribute_to_stall(exc, exchange.stalled, self._timeout)
@@ -406,6 +425,22 @@ def make_fifo_pool() -> "asyncio.Queue[RequestTransport]":
     return asyncio.Queue()
 
 
+class _LifoPool(asyncio.LifoQueue[RequestTransport]):
+    """A stack of connections, with those that have carried only one request on top."""
+
+    _queue: list[RequestTransport]
+
+    def _put(self, item: RequestTransport) -> None:
+        position = len(self._queue)
+        while position and _awaits_reuse(self._queue[position - 1]):
+            position -= 1
+        self._queue.insert(position, item)
+
+
+def _awaits_reuse(transport: RequestTransport) -> bool:
+    return isinstance(transport, HttpTransport) and transport.connection.awaits_reuse
+
+
 def make_lifo_pool() -> "asyncio.Queue[RequestTransport]":
     """Return a LIFO pool, which opens only as many connections as are needed concurrently."""
-    return asyncio.LifoQueue()
+    return _LifoPool()

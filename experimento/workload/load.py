@@ -197,6 +197,7 @@ class LoadGenerator:
             count=self._connections,
             replaces_connections=is_open and connection_mode is not ConnectionMode.KEEP,
             replaces_for_suite=connection_mode is ConnectionMode.REPLACE,
+            forces_reuse=is_open and (not system.is_suite or connection_mode is ConnectionMode.REPLACE),
         )
 
     @property

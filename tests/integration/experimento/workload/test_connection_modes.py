@@ -1,5 +1,6 @@
 """`--connections` chooses how an open load connects. The truth is each server's own log."""
 
+import itertools
 import json
 import shutil
 import socket
@@ -13,8 +14,9 @@ from http.server import HTTPServer
 import pytest
 
 from experimento.__main__ import run
-from experimento.cli import capacity, faults, load, report
+from experimento.cli import capacity, faults, load
 from experimento.exits import Exit
+from tests.support.raw_server import answering, response
 from tests.support.stub import Handler, serving
 from tests.support.tls import certificate
 from tests.support.waiting import free_port, missing, wait_until
@@ -100,21 +102,57 @@ def test_keep_finds_a_service_that_fails_on_reused_connections(experiment, capsy
 
 
 @pytest.mark.parametrize(("options", "load_table"), [("", ""), ("--connections replace", "connections = 'keep'")])
-def test_a_load_that_reused_no_connection_says_so(experiment, capsys, options, load_table):
-    _code, log = load_server_that_leaves_the_body_unread(experiment, f"--rate 20/s {options}", load_table)
-    assert count_connections(log) == count_served(log) == 20
+def test_replace_finds_a_service_that_fails_on_reused_connections(experiment, capsys, options, load_table):
+    code, log = load_server_that_leaves_the_body_unread(experiment, f"--rate 20/s {options}", load_table)
+    assert code == Exit.NOT_MET
+    assert experiment.read("summary.json")["requests"]["accepted"] == count_served(log) < len(log)
     assert experiment.read("run.json")["connection_mode"] == "replace"
-    (hint,) = list_hints(capsys.readouterr().out)
-    assert "ninguna petición reutilizó una conexión" in hint
-
-    invoke(report.command, str(next(experiment.out.glob("2*"))))
-    assert list_hints(capsys.readouterr().out) == [hint]
+    assert not list_hints(capsys.readouterr().out)
 
 
-@pytest.mark.parametrize(("options", "hints"), [("", 0), (KEEP, 1)])
-def test_keep_is_not_advised_if_the_server_closes_each_connection_but_its_lack_of_effect_is_named(
-    experiment, capsys, options, hints
-):
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("options", "seconds", "failure"),
+    [
+        ("--rate 1/s --duration 12s", 0, response(status=500)),  # longer than any connection stays in a pool
+        ("--rate 1/s --duration 12s", 0, b""),  # it looks like the race with a keep-alive timeout
+        (f"--rate 1/s --duration 12s {KEEP}", 0, b""),
+        ("--rate 10/s --duration 4s --arrivals poisson", 0, b""),
+        ("--rate 20/s --duration 4s", 1, response(status=500)),  # twenty connections are open at once
+    ],
+)
+def test_a_failure_on_each_reused_connection_is_found_at_any_rate(experiment, options, seconds, failure):
+    def reply(request):
+        time.sleep(seconds)
+        return response() if request.idle is None else failure
+
+    with answering(reply) as server:
+        experiment.describe(server.url)
+        assert experiment.run(load.command, options) == Exit.NOT_MET
+    assert sum(request.idle is not None for request in server.received) > len(server.received) / 3
+
+
+@pytest.mark.extended
+def test_a_second_request_does_not_race_with_the_keep_alive_timeout(experiment):
+    """With a timeout of 1 s and a round trip of 80 ms, a request that is sent from 0.92 s on meets the server's FIN."""
+
+    class Impatient(make_logging_handler([])):
+        timeout = 1
+        answered = None
+
+        def do_GET(self):
+            self.close_connection = bool(self.answered) and time.monotonic() - self.answered > 0.92
+            if not self.close_connection:
+                super().do_GET()
+            self.answered = time.monotonic()
+
+    with serving("ok", Impatient) as server:
+        experiment.describe(server.url)
+        assert experiment.run(load.command, "--rate 62/min --duration 5s --require failed==0") == Exit.MET
+
+
+@pytest.mark.parametrize("options", ["", KEEP])
+def test_keep_is_not_advised_if_the_server_closes_each_connection(experiment, capsys, options):
     log = []
 
     class Closing(make_logging_handler(log)):
@@ -124,7 +162,7 @@ def test_keep_is_not_advised_if_the_server_closes_each_connection_but_its_lack_o
         experiment.describe(server.url)
         experiment.run(load.command, f"--rate 20/s --duration 0.3s {options}")
     assert count_connections(log) == len(log)
-    assert len(list_hints(capsys.readouterr().out)) == hints
+    assert not list_hints(capsys.readouterr().out)
 
 
 def make_limiting_handler(log, admitted, refusal):
@@ -154,6 +192,15 @@ def test_a_load_whose_new_connections_failed_names_the_option(experiment, capsys
     assert experiment.read("summary.json")["requests"]["accepted"] == count_served(log)
     (hint,) = list_hints(capsys.readouterr().out)
     assert "no admite tantas conexiones nuevas" in hint
+    assert "limite las conexiones nuevas" in experiment.read("summary.json")["cause"]
+
+
+def test_refusals_that_also_hit_a_served_connection_are_not_blamed_on_new_ones(experiment):
+    numbers = itertools.count()
+    with answering(lambda _request: response(status=503 if next(numbers) % 3 == 2 else 200)) as server:
+        experiment.describe(server.url)
+        assert experiment.run(load.command, "--rate 40/s --duration 0.5s") == Exit.NOT_MET
+    assert "conexiones nuevas" not in json.dumps(experiment.read("summary.json"))
 
 
 @pytest.mark.parametrize("schedule", ["--rate 50/s --duration 2s", "--replay {times}"])
@@ -264,7 +311,7 @@ def test_a_load_of_the_suite_replaces_its_connections_only_if_asked(experiment, 
         words = ["--url", suite.url, "--rate", "10/s", "--duration", "1s", "--settle", "0s", *options]
         invoke(load.command, *words, "--runs", str(experiment.out))
     assert experiment.read("run.json")["connection_mode"] == mode
-    assert (len(ports) == 10) == (mode == "replace")
+    assert (len(ports) >= 5) == (mode == "replace")
 
 
 def test_a_closed_load_records_that_it_kept_its_connections_whatever_its_file_says(experiment):
@@ -301,11 +348,10 @@ def test_the_option_is_refused_for_a_request_that_is_not_http(experiment, capsys
         (faults.command, "run nothing --rate 20/s --duration 10s"),
     ],
 )
-def test_capacity_and_faults_take_the_option_and_name_it(experiment, capsys, command, words, options):
+def test_capacity_and_faults_take_the_option(experiment, command, words, options):
     log = []
     with serving("ok", make_logging_handler(log)) as server:
         experiment.describe(server.url)
         assert experiment.run(command, f"{words} --require service>=80% {options}") == Exit.MET
-    has_reused = count_connections(log) < len(log) / 2
-    assert has_reused == bool(options)
-    assert ("ninguna petición reutilizó" in capsys.readouterr().out) != has_reused
+    has_kept = count_connections(log) < len(log) / 4
+    assert has_kept == bool(options)

@@ -189,7 +189,8 @@ def test_only_the_usual_time_of_a_voluntary_handshake_is_left_out(run_load, tmp_
     on_connected = Connection._on_connected
 
     def connect_slowly(connection, transport):
-        connection._connecting_since -= next(handshakes)
+        if not connection.is_open:
+            connection._connecting_since -= next(handshakes)
         on_connected(connection, transport)
 
     monkeypatch.setattr(Connection, "_on_connected", connect_slowly)
