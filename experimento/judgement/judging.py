@@ -280,8 +280,8 @@ def _weigh_new_connections(item: Item, run: Run, measures: Measures, requirement
 
     passed = int(sample.sum())
     reason = _(
-        "solo cumplen {good} de las {total} peticiones que estrenaron conexión, como ocurre si falla una réplica; con "
-        "--rate 20/s, cada petición abre la suya",
+        "solo cumplen {good} de las {total} peticiones que estrenaron conexión, como ocurre si falla una réplica o "
+        "si el servicio limita las conexiones nuevas",
         good=count(passed),
         total=count(len(sample)),
     )
