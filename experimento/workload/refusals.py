@@ -2,6 +2,7 @@
 
 Both answer 401. The refusal is the service's if the same credentials are accepted in a request that was sent after it
 arrived. That is only known later, so a request is first recorded as if its session had expired, and then revised.
+A login that gives the same key again makes it valid, so the transport drops the refusals that such a login has cured.
 """
 
 import time
@@ -57,7 +58,14 @@ class RefusalLog:
     def __init__(self) -> None:
         self._requests: list[_RefusedRequest] = []
         self._suspects: dict[int, _Suspect] = {}  # by the `id` of their credentials
-        self._has_refused_valid = False
+        self.has_refused_valid = False
+        self.has_new_keys = False  # the latest login gave other credentials than the one before it
+
+    def count_repeats_before_login(self) -> int:
+        """Return how often a request must be refused again before its key counts as expired."""
+        if self.has_new_keys:
+            return 0  # the old ones can be tried later
+        return _MOST_TRIES if self.has_refused_valid else 1
 
     def take_old_credentials(self, current: Credentials) -> Credentials | None:
         """Return the replaced credentials that the next request should carry, if any. Call `end_try` after it.
@@ -65,10 +73,10 @@ class RefusalLog:
         They wait until the current ones are served: while the service refuses everybody, a try would show nothing.
         """
         for key, suspect in list(self._suspects.items()):
-            self._has_refused_valid |= suspect.latest.is_services
+            self.has_refused_valid |= suspect.latest.is_services
             if suspect.is_in_flight:
                 continue
-            has_expired = suspect.sent >= _MOST_TRIES or (suspect.was_refused and not self._has_refused_valid)
+            has_expired = suspect.sent >= _MOST_TRIES or (suspect.was_refused and not self.has_refused_valid)
             if suspect.latest.is_services or has_expired:
                 del self._suspects[key]
             elif current.served_at > suspect.latest.arrived:

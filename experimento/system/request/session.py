@@ -69,6 +69,7 @@ class _FieldParser(HTMLParser):
 
 STEP_TIMEOUT = 30.0  # seconds
 _PAUSE = 1.0  # seconds before a useless login is repeated; a wrong password must not lock the account
+_KEY_LENGTH = 16  # characters from which a cookie is a key, and no preference such as `lang=es`
 _DENIALS = (401, 403, 419, 440)  # Laravel and IIS answer 419 and 440 when a session has expired
 _MAYBE_DENIALS = (400, 422)  # Flask-WTF, Rails and Flask-JWT-Extended; the body tells
 _ABOUT_SESSION = re.compile(rb"csrf|xsrf|authenticity|signature|(?:token|session)\W+(?:\w+\W+){0,2}expired", re.I)
@@ -105,6 +106,17 @@ class Credentials:
         built = template.build(values)
         configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
         return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))
+
+    def is_same_key(self, other: "Credentials", table: HttpRequest) -> bool:
+        """Return whether another login gave the key that a table's requests carry, whatever else it changed."""
+        text = table.model_dump_json()
+        sent = [name for name in self.values if f"{{{name}}}" in text]
+        if sent and all(self.values[name] == other.values[name] for name in sent):
+            return True
+        own_cookies = self.jar.by_name()
+        other_cookies = other.jar.by_name()
+        kept = [value for name, value in own_cookies.items() if other_cookies.get(name) == value]
+        return any(len(value) >= _KEY_LENGTH for value in kept) or (not sent and own_cookies == other_cookies)
 
     def with_cookies(self, headers: Mapping[str, str], url: str, given: Mapping[str, str]) -> Mapping[str, str]:
         """Merge the Cookie header, the `given` cookies and the jar's, in rising priority."""
@@ -152,6 +164,10 @@ class Session:
             if stale is None:
                 raise
             raise ClientLimit(_("la sesión caducó y no se pudo renovar: {why}", why=exc)) from exc
+
+    def is_replacing(self, credentials: Credentials) -> bool:
+        """Return whether a login has begun since the one that gave these credentials, and has not failed."""
+        return self.credentials is not credentials or (self._login is not None and not self._login.done())
 
     @property
     def login_paths(self) -> set[str]:

@@ -10,6 +10,7 @@ from pathlib import Path
 from comun.http.client import REDIRECTS, Response, request
 from comun.http.client import parse_url as prepare
 from comun.http.connection import Connection, Destination
+from comun.http.errors import HttpError
 from comun.secrets import mask
 from experimento.system.file.schema import Put
 from experimento.system.request.answers import Answer
@@ -150,10 +151,41 @@ class HttpTransport:
         started = time.perf_counter()
         credentials = session.credentials or await session.renew(None)
         response = await self._send(credentials, request_id, values)
-        if self._may_repeat(response) and (renewed := await session.renew(credentials)) is not credentials:
-            self.latest.renewal = time.perf_counter() - started
-            response = await self._send(renewed, request_id, values)
+        if not self._may_repeat(response):
+            return response
+
+        # A login that revives the same key would hide whether it had expired, so first ask again without one.
+        repeated = None
+        for _repeat in range(self._refusal_log.count_repeats_before_login()):
+            if session.is_replacing(credentials):
+                break
+            response = await self._send(credentials, request_id, values)
+            if self._may_repeat(response):
+                continue
+            if not session.is_replacing(credentials):
+                self._refusal_log.has_refused_valid = True
+                return response
+            repeated = response  # another user's login may have revived the key just in time
+
+        if self.connection.stays_open:  # a server with one thread would never get to the login's connection
+            await self.connection.close()
+        renewed = await self._await_login(credentials) if repeated else await session.renew(credentials)
+        if renewed is credentials:
+            return response
+        self.latest.renewal = time.perf_counter() - started
+        is_same_key = credentials.is_same_key(renewed, self._put)
+        self._refusal_log.has_new_keys = not is_same_key
+        response = repeated or await self._send(renewed, request_id, values)
+        if is_same_key and not self.latest.is_signed_out:  # the login cured it, so the key had expired
+            self.latest.refusals.clear()
         return response
+
+    async def _await_login(self, credentials: Credentials) -> Credentials:
+        """Return the result of a login that a request no longer needs; the old credentials if it fails."""
+        try:
+            return await self._session.renew(credentials)
+        except HttpError:
+            return credentials
 
     def _may_repeat(self, response: Response) -> bool:
         """Return whether a login may cure a response. If only a redirect's target was denied, the work may be done."""

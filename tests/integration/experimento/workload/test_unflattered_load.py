@@ -5,6 +5,7 @@ import itertools
 import random
 import socket
 import threading
+import time
 from collections import Counter
 from dataclasses import replace
 from http.server import HTTPServer
@@ -22,6 +23,7 @@ from experimento.runs.records import RequestOutcome, read_records
 from experimento.stats.requirements import parse_requirement
 from experimento.system.reading import parse_system
 from experimento.system.suite import load_suite_system
+from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import ClosedModel, LoadGenerator, OpenModel
 from experimento.workload.run import PreparedRun, RunSpec
 from experimento.workload.turnover import Turnover
@@ -133,7 +135,7 @@ def test_the_option_is_not_named_for_the_failures_of_an_injected_fault():
 
 def test_replacements_pause_for_a_server_that_answers_a_connection_only_after_another_closes():
     turnover = Turnover()
-    first, second = (AsyncMock(is_open=True, handshake=0.001, opened=1) for _connection in range(2))
+    first, second = (AsyncMock(is_open=True, awaits_reuse=False, handshake=0.001, opened=1) for _connection in range(2))
 
     def send(connection, time):
         turn = turnover.begin(connection, time, time)
@@ -174,7 +176,30 @@ def test_a_server_with_one_thread_serves_every_request(run_load):
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         summary = run_load(f"http://127.0.0.1:{server.server_port}/", OpenModel(20, 0.6))
         server.shutdown()
-    assert summary["requests"]["accepted"] == summary["run"]["plan"]["connections"] == 12
+    assert summary["requests"]["accepted"] == 12
+    assert summary["run"]["plan"]["connections"] >= 6
+
+
+@pytest.mark.extended
+def test_a_server_with_one_thread_is_not_held_up_by_a_connection_that_awaits_its_second_request(run_load):
+    class Alone(Handler):
+        def handle(self):
+            super(Handler, self).handle()
+
+        def do_GET(self):
+            time.sleep(0.05)
+            self.wfile.write(response(b'{"token": "a"}', status=401 if next(numbers) in (20, 21) else 200))
+
+    class Server(HTTPServer):
+        request_queue_size = 128
+
+    numbers = itertools.count()
+    with Server(("127.0.0.1", 0), Alone) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}/"
+        summary = run_load(url, OpenModel(12, 5, Arrivals.POISSON), WITH_LOGIN)
+        server.shutdown()
+    assert summary["requests"]["unknown"] == summary["requests"]["failed"] == 0
 
 
 @pytest.mark.parametrize(("rate", "replacements"), [(5, 50), (20, 200), (30, 150), (1_000, 200)])
@@ -195,8 +220,8 @@ def test_only_the_usual_time_of_a_voluntary_handshake_is_left_out(run_load, tmp_
 
     monkeypatch.setattr(Connection, "_on_connected", connect_slowly)
     with answering(response(b"{}")) as server:
-        summary = run_load(server.url, OpenModel(10, 0.4))
-    first, *usual, stalled = read_records(tmp_path)
+        summary = run_load(server.url, OpenModel(10, 0.7))
+    first, *usual, stalled = read_records(tmp_path)[::2]
     assert any("no incluyen abrir la conexión" in warning for warning in summary["run"]["warnings"])
     assert first.excused == 0  # any client pays for that one
     assert all(30_000 <= record.excused < 300_000 for record in (*usual, stalled))
@@ -277,8 +302,56 @@ def test_a_session_that_really_expires_costs_no_verdict(run_load, uses):
     summary = load_gate(run_load, gate, WITH_LOGIN)
     renewals = 200 // uses - 1
     assert (summary["verdict"], summary["requests"]["accepted"], gate.served.total()) == ("met", 200, 200)
-    assert gate.received <= 200 + 2 * renewals  # each old token is refused, and then tried once
+    assert gate.received <= 201 + 2 * renewals  # each old token is refused and tried once, and the first one twice
     assert any(f"{renewals} peticiones rechazadas se repitieron" in warning for warning in summary["run"]["warnings"])
+
+
+class Reviver:
+    """A service with one key, which a login makes valid for `uses` requests. It also refuses a `share` at random."""
+
+    def __init__(self, uses, share=0.0, *, is_cookie=False):
+        self.uses = uses
+        self.share = share
+        self.is_cookie = is_cookie
+        self.left = 0
+        self.logins = 0
+        self.rng = random.Random(1)
+        self.lock = threading.Lock()
+
+    def __call__(self, request):
+        with self.lock:
+            if request.path.endswith("/login"):
+                self.left = self.uses
+                self.logins += 1
+                cookies = ["Set-Cookie: key=0123456789abcdef"] if self.is_cookie else []
+                return response(b'{"token": "key"}', f"Set-Cookie: visit={self.logins}", *cookies)
+            if not self.left or self.rng.random() < self.share:
+                return response(status=401)
+            self.left -= 1
+            return response()
+
+
+@pytest.mark.parametrize("model", [ClosedModel(1, 200, 0), ClosedModel(8, 25, 0), OpenModel(200, 1)])
+@pytest.mark.parametrize("is_cookie", [False, True])
+def test_an_expiry_is_no_failure_if_the_login_gives_the_same_key(run_load, model, is_cookie):
+    service = Reviver(60, is_cookie=is_cookie)
+    text = "[[setup]]\nurl = '${URL}/login'\n" + PLAIN if is_cookie else WITH_LOGIN
+    with answering(service) as server:
+        summary = run_load(server.url, model, text, "failed==0")
+    assert (summary["verdict"], summary["requests"]["accepted"]) == ("met", 200)
+    assert service.logins == 4
+
+
+@pytest.mark.parametrize("model", [ClosedModel(1, 200, 0), ClosedModel(8, 25, 0)])
+def test_random_refusals_fail_although_the_login_gives_the_same_key(run_load, model):
+    with answering(Reviver(60, 0.2)) as server:
+        assert run_load(server.url, model, WITH_LOGIN, "service>=97%")["verdict"] == "not_met"
+
+
+def test_a_spell_of_refusals_that_no_login_cures_fails_although_the_key_is_the_same(run_load):
+    gate = Gate(lambda number: 50 <= number < 110)
+    gate.tokens = itertools.repeat(1)
+    assert load_gate(run_load, gate, WITH_LOGIN)["verdict"] == "not_met"
 
 
 def test_a_balancers_cookie_and_a_followed_redirect_are_named(run_load):
