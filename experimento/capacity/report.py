@@ -6,9 +6,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from comun.config.durations import spoken
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
+from experimento.capacity.queue_growth import QueueTrend
 from experimento.capacity.scalability import MIN_LOADS, Scalability, fit_scalability
 from experimento.capacity.search import TOLERANCE, Capacity, LoadProbe, SearchEnd
 from experimento.exits import Exit
@@ -73,11 +73,23 @@ def format_load(by: str, load: int) -> str:
     return ngettext("{n} hilo a la vez", "{n} hilos a la vez", load, n=count(load))
 
 
-def describe_outcome(done: FinishedRun) -> str:
+def get_probe_exit(done: FinishedRun, queue: QueueTrend) -> Exit:
+    """Return a probe's verdict: that of its run, unless a queue grew or may have grown unseen."""
+    if done.exit not in (Exit.MET, Exit.INCONCLUSIVE):
+        return done.exit
+    if queue.is_growing:
+        return Exit.NOT_MET
+    return Exit.INCONCLUSIVE if queue.is_work_hidden else done.exit
+
+
+def describe_outcome(done: FinishedRun, queue: QueueTrend) -> str:
     """Return a probe's verdict as a short label."""
-    if done.exit is Exit.BROKEN:
+    code = get_probe_exit(done, queue)
+    if code is Exit.BROKEN:
         return run_headline(done.summary)
-    return _(HEADLINES[done.exit]) if done.exit in HEADLINES else _("Interrumpida")
+    if code is Exit.NOT_MET and done.exit is not code:
+        return _("La cola crece")
+    return _(HEADLINES[code]) if code in HEADLINES else _("Interrumpida")
 
 
 def summarize_search(
@@ -112,7 +124,14 @@ def summarize_search(
         lines.append(_(_ENDS[found.end], share=percent(TOLERANCE), low=count(low), high=count(high)))
     elif found.end is None:
         lines.append(_("La búsqueda se detuvo antes de acotar la capacidad."))
-    return lines + _state_probe_length(found, done)
+    if any(probe.queue.is_work_hidden and run.exit is Exit.MET for probe, run in zip(found.probes, done, strict=False)):
+        lines.append(
+            _(
+                "En alguna prueba, los testigos mostraron el trabajo tan pocas veces que no se sabe si la cola crecía. "
+                "Escriba cada resultado al momento, por ejemplo con flush=True, o alargue --duration."
+            )
+        )
+    return lines
 
 
 def _list_connection_warnings(found: Capacity, done: Sequence[FinishedRun]) -> list[str]:
@@ -129,7 +148,7 @@ def _list_hidden_failures(found: Capacity, done: Sequence[FinishedRun], warm_up:
     """Return what went wrong without lowering the capacity: a restart, a cold start, or a probe that was outvoted."""
     runs = [warm_up.run, *done] if warm_up else done
     warnings = list_interventions_of(*(run.summary for run in runs))
-    if met_runs := [run for run in done if run.exit is Exit.MET]:
+    if met_runs := [run for probe, run in zip(found.probes, done, strict=False) if probe.met]:
         caveats = list_client_caveats(met_runs[-1].summary["run"]["plan"])
         warnings += [_("en la última prueba que cumplió, {warning}", warning=caveat) for caveat in caveats]
     warnings += _list_connection_warnings(found, done)
@@ -171,27 +190,26 @@ def _misses_requirement(item: Mapping[str, Any]) -> bool:
     return observed is not None and bool(observed < item["target"])
 
 
-def _state_probe_length(found: Capacity, done: Sequence[FinishedRun]) -> list[str]:
-    """Say for how long the proven load was held. The system's queues empty between two probes."""
-    proving_runs = [
-        run for probe, run in zip(found.probes, done, strict=False) if probe.met and probe.load == found.proven
-    ]
-    if not proving_runs:
-        return []
-    seconds = max(run.summary["run"]["seconds"] for run in proving_runs)
-    return [_("Esa carga solo se mantuvo {time}: una cola que crece despacio puede no notarse.", time=spoken(seconds))]
-
-
 def _state_capacity(found: Capacity, by: str, done: Sequence[FinishedRun]) -> str:
     if not found.probes:
         return _("Capacidad: no se completó ninguna prueba.")
-    if found.is_unknown or (done and all(run.exit is Exit.INCONCLUSIVE for run in done)):
+    codes = {get_probe_exit(run, probe.queue) for probe, run in zip(found.probes, done, strict=False)}
+    if found.is_unknown or codes == {Exit.INCONCLUSIVE}:
         return _("Capacidad: no se sabe; con ninguna carga se pudo juzgar lo que se exige.")
+    return _state_limit(found, by)
+
+
+def _state_limit(found: Capacity, by: str) -> str:
+    is_growing = any(probe.queue.is_growing for probe in found.probes if probe.load == found.refuted)
     if found.proven is None:
+        if is_growing:
+            return _("Capacidad: la cola crece incluso con {load}.", load=format_load(by, found.refuted or 0))
         return _("Capacidad: ninguna de las cargas probadas cumple los requisitos.")
     proven = format_load(by, found.proven)
     if found.refuted is None:
         return _("Capacidad: al menos {load}; no se llegó a una carga que no cumpla.", load=proven)
+    if is_growing:
+        return _("Capacidad: {load}; con {more} la cola crece.", load=proven, more=count(found.refuted))
     return _("Capacidad: {load}; con {more} ya no queda demostrado.", load=proven, more=count(found.refuted))
 
 
@@ -260,15 +278,14 @@ def _tabulate_probes(probes: Sequence[tuple[LoadProbe, FinishedRun]]) -> Table:
     rows: list[list[Text]] = []
     for probe, run in probes:
         load, verdict, *figures = _format_cells(probe, run)
-        tone = EXIT_TONES.get(run.exit, Tone.UNSURE)
-        rows.append(
-            [Styled(load, link=f"{run.folder.name}/report.html"), Marked(tone, verdict), *figures, _name_unmet(run)]
-        )
+        tone = EXIT_TONES.get(get_probe_exit(run, probe.queue), Tone.UNSURE)
+        link = Styled(load, link=f"{run.folder.name}/report.html")
+        rows.append([link, Marked(tone, verdict), *figures, _name_unmet(run, probe.queue)])
     # A narrow screen can do without the p99s, because the last column has the figure that decided.
     return Table((*_list_column_titles(), _("Sin demostrar")), rows, "<<>>>>><", minor=[3, 4])
 
 
-def _name_unmet(run: FinishedRun) -> Text:
+def _name_unmet(run: FinishedRun, queue: QueueTrend) -> Text:
     """List the requirements that a probe did not prove. A latency requirement also shows the observed latency."""
     names: list[Text] = [
         [
@@ -278,6 +295,10 @@ def _name_unmet(run: FinishedRun) -> Text:
         for item in run.summary["requirements"]
         if item["verdict"] != Verdict.MET
     ]
+    if queue.is_growing:
+        names.append(_("que la cola no crezca (+{time}/s)", time=format_latency(round((queue.growth or 0) * 1e6))))
+    elif queue.is_work_hidden:
+        names.append(_("que la cola no crezca"))
     return join(", ", names)
 
 
@@ -319,11 +340,11 @@ def _format_cells(probe: LoadProbe, run: FinishedRun) -> tuple[str, ...]:
     stages = run.summary["latency"]
     return (
         count(probe.load),
-        describe_outcome(run),
+        describe_outcome(run, probe.queue),
         percent(service["ratio"]),
         format_p99(stages[GET]),
         format_p99(stages[END_TO_END]),
-        count(_compute_throughput(run)),
+        count(_compute_throughput(probe, run)),
         _("al límite") if probe.generator_limited else _("holgado"),
     )
 
@@ -333,12 +354,15 @@ def format_p99(stage: Mapping[str, Any]) -> str:
     return format_latency(stage["p99"]) if stage["unanswered"] is not None else "—"
 
 
-def _compute_throughput(run: FinishedRun) -> float | None:
+def _compute_throughput(probe: LoadProbe, run: FinishedRun) -> float | None:
     """Return the throughput of successful requests, per second; None if it was not measured."""
     seconds = run.summary["run"]["seconds"]
     service = run.summary["service"]
     if service["good"] is None or not (seconds and service["total"]):
         return None
+    if probe.queue.is_growing:  # the work went on after the last response
+        load_seconds = run.summary["run"]["plan"].get("duration") or seconds
+        seconds = max(seconds, load_seconds + (run.summary["latency"][END_TO_END].get("p99") or 0) / 1e6)
     return service["good"] / seconds
 
 
@@ -346,7 +370,7 @@ def fit_probes(done: Sequence[FinishedRun], found: Capacity, by: str) -> Scalabi
     """Fit the universal scalability law. Returns None for a search by rate, or if no fit is possible."""
     if by != "threads":
         return None
-    points = zip(found.probes, map(_compute_throughput, done), strict=True)
+    points = zip(found.probes, map(_compute_throughput, found.probes, done), strict=True)
     measured = [(probe.load, throughput) for probe, throughput in points if throughput is not None]
     return fit_scalability([load for load, _throughput in measured], [throughput for _load, throughput in measured])
 
@@ -375,8 +399,8 @@ def serialise_search(
 
 
 def _serialise_probe(probe: LoadProbe, run: FinishedRun) -> dict[str, Any]:
-    throughput = _compute_throughput(run)
-    figures = {**asdict(probe), "served": throughput, "folder": run.folder.name}
+    throughput = _compute_throughput(probe, run)
+    figures = {**asdict(probe), "queue": probe.queue._asdict(), "served": throughput, "folder": run.folder.name}
     if throughput is None:
         figures["unmeasured"] = ["served"]
     return figures
@@ -395,7 +419,7 @@ def render_page(
     loads = np.linspace(1, max((probe.load for probe in found.probes), default=1), _POINTS)
     data = {
         "probes": [
-            {"load": probe.load, "served": _compute_throughput(run)}
+            {"load": probe.load, "served": _compute_throughput(probe, run)}
             for probe, run in zip(found.probes, done, strict=True)
         ],
         "curve": law and [column.tolist() for column in (loads, *law.throughput(loads))],

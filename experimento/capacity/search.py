@@ -12,6 +12,7 @@ from math import inf
 
 import numpy as np
 
+from experimento.capacity.queue_growth import QueueTrend
 from experimento.stats.intervals import Floats
 
 MAX_PROBES = 12
@@ -46,10 +47,11 @@ class LoadProbe:
     """The result of one run at one load."""
 
     load: int  # users or requests a second
-    met: bool  # the verdict is MET; inconclusive does not count
+    met: bool  # the verdict is MET, and no queue grew; inconclusive does not count
     generator_limited: bool = False  # the generator could not deliver the load
     decided: bool = True  # False: inconclusive, and no observed value misses its requirement
     hops: Mapping[str, int] = field(default_factory=dict)  # hop → median microseconds to reach it, for the hops reached
+    queue: QueueTrend = field(default_factory=QueueTrend)
 
     @property
     def outcome(self) -> str:
@@ -148,6 +150,9 @@ class Capacity:
     def generator_limited(self) -> bool:
         """Whether the load generator may have been the bottleneck, so that the true limit may be higher."""
         last = {probe.load: probe for probe in self.probes}  # a repeated load counts by its latest probe
+        above = last.get(self.refuted or 0)
+        if above and above.queue.is_growing and not above.generator_limited:
+            return False
         relevant = [probe for load, probe in last.items() if load >= (self.proven or 0)]
         # Above a load at which the system failed by itself, the generator hides nothing.
         ceiling = min(

@@ -2,11 +2,13 @@
 
 import sys
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from math import ceil, log
 from pathlib import Path
 
 import click
+from rich.console import Console
 
 from comun import files
 from comun.config.durations import spoken
@@ -20,6 +22,7 @@ from experimento.capacity.report import (
     build_report,
     fit_probes,
     format_load,
+    get_probe_exit,
     render_page,
     serialise_search,
 )
@@ -54,7 +57,7 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
 
 
 @localized.command(
-    help=N_("""Busca la mayor carga con la que los requisitos aún quedan demostrados.
+    help=N_("""Busca la mayor carga con la que los requisitos aún quedan demostrados, y ninguna cola crece.
 
     Tras un calentamiento, sube y baja la carga hasta acotar el límite en un 10\u202f%, y repite la prueba para
     confirmarlo. Si se acaban las pruebas, da un intervalo. Si una carga que cumplía deja de cumplir, avisa de que el
@@ -71,7 +74,8 @@ _ANSWER = 0.01  # assumed minimum response time in seconds; avoids dividing by a
     "--by",
     type=Choice(["threads", "rate"]),
     help=N_(
-        "Unidad de la carga: hilos o peticiones por segundo. Por omisión, hilos, salvo que el archivo dé un ritmo."
+        "Unidad de la carga: hilos o peticiones por segundo. Por omisión, la de [load]; si no da ninguna, peticiones "
+        "por segundo, o hilos con la propia suite."
     ),
 )
 @common_options.number("--start", type=Count(1, 100_000), default=25, help=N_("Carga inicial."))
@@ -157,7 +161,16 @@ def command(
     probe_seconds = _estimate_seconds(build_spec(start).model)
     PreparedRun(build_spec(start), settings, console)  # fails before the folder is created if the system is unreachable
     folder = records.make_folder(out, _("capacidad"), datetime.now().astimezone(), is_run=False)
-    prober = Prober(lambda load: PreparedRun(build_spec(load), settings, console), folder, by, probes, make_painter())
+    single = replace(build_spec(start), model=ClosedModel(1, 1, 0.0), connection_mode=None)
+    prober = Prober(
+        lambda load: PreparedRun(build_spec(load), settings, console),
+        folder,
+        by,
+        probes,
+        make_painter(),
+        make_single=lambda: PreparedRun(single, settings, Console(quiet=True)),
+        is_paced=any(witness.kind == "url" for witness in system.tables.witness),
+    )
     echo(_describe_forecast(probe_seconds, probes, format_load(by, start)))
     capacity = None
     try:
@@ -165,7 +178,8 @@ def command(
         capacity = search_capacity(prober, start=start, highest=highest, most=probes)
         if capacity.proven:
             return Exit.MET
-        is_refuted = any(done.exit is Exit.NOT_MET for done in prober.done) and not capacity.generator_limited
+        codes = {get_probe_exit(run, probe.queue) for probe, run in zip(prober.probes, prober.done, strict=True)}
+        is_refuted = Exit.NOT_MET in codes and not capacity.generator_limited
         return Exit.NOT_MET if is_refuted else Exit.INCONCLUSIVE
     except SearchStopped as exc:
         return exc.code
@@ -174,7 +188,10 @@ def command(
 
 
 def _choose_unit(system: System, connections: str | None) -> str:
-    """Return the load model to search by: the experiment file's, unless the command line implies the other."""
+    """Return the load model to search by: the experiment file's, unless the command line implies the other.
+
+    Only a rate shows that a service queues its requests, because users who wait send no more than it serves.
+    """
     ctx = click.get_current_context()
     if load_options.select_typed_options(ctx, ("pause", "lockstep")):
         return "threads"
@@ -183,7 +200,10 @@ def _choose_unit(system: System, connections: str | None) -> str:
     is_open = load_options.select_typed_options(ctx, ("arrivals",)) or any(
         getattr(system.tables.load, option) for option in load_options.WAYS
     )
-    return "rate" if is_open else "threads"
+    is_closed = system.is_suite or bool(
+        system.tables.load.model_fields_set & {"threads", "requests", "pause", "lockstep"}
+    )
+    return "rate" if is_open or not is_closed else "threads"
 
 
 def _estimate_seconds(model: ClosedModel | OpenModel) -> float:

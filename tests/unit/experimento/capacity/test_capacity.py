@@ -5,6 +5,7 @@ from itertools import count
 import pytest
 
 from comun.i18n import language
+from experimento.capacity.queue_growth import QueueTrend
 from experimento.capacity.report import summarize_search
 from experimento.capacity.search import MAX_PROBES, LoadProbe, SearchEnd, search_capacity
 
@@ -74,6 +75,15 @@ def test_an_answer_that_was_not_confirmed_says_so() -> None:
     found = search_capacity(limited_at(77), start=10, highest=10_000, most=4)
     assert not found.confirmed
     assert "sin confirmar" in "\n".join(summarize_search(found, "threads"))
+
+
+def test_the_answer_says_that_the_queue_grows_above_the_capacity() -> None:
+    found = search_capacity(
+        lambda load: LoadProbe(load, load <= 40, queue=QueueTrend(load / 40 - 0.95 if load > 40 else 0)),
+        start=25,
+        highest=5_000,
+    )
+    assert f"con {found.refuted} la cola crece" in summarize_search(found, "rate")[0]
 
 
 def test_a_system_that_meets_nothing_has_no_capacity() -> None:

@@ -137,11 +137,10 @@ def test_a_capacity_names_a_warm_up_that_failed_within_it(warm_up_load, fails, i
     assert ("calentamiento" in page) is is_named
 
 
-def test_a_capacity_names_an_outvoted_probe_a_restart_and_how_long_it_was_held(tmp_path):
+def test_a_capacity_names_an_outvoted_probe_and_a_restart(tmp_path):
     capacity = Capacity((LoadProbe(8, met=False), LoadProbe(9, met=True), LoadProbe(9, met=True)))
     runs = [add_events(HEALTHY, "ended platform"), add_events(REPLACED, "ended platform"), HEALTHY]
     text = "\n".join(summarize_search(capacity, "rate", [finish(run, tmp_path) for run in runs]))
     assert "que no se cumpliera con 8." in text
     assert "«platform» terminó 2 veces" in text
     assert NOT_CALLED in text
-    assert "solo se mantuvo 24" in text
