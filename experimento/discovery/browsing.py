@@ -136,6 +136,19 @@ class Browser:
             raise self.refusal(response)
         return response
 
+    def skip_redirects(self, call: Call, response: Response) -> bool:
+        """Point the request at the address that answered it, if a 307 led there. Return whether it did.
+
+        A load cannot tell that page from a maintenance page by its status alone.
+        """
+        hops = [redirect for redirect in self.redirects if redirect.status == HTTPStatus.TEMPORARY_REDIRECT]
+        if all(hop.source.path.rstrip("/") == hop.target.path.rstrip("/") for hop in hops):
+            return False
+        target = Call("GET", str(response.url))
+        self.prepare(target)
+        call.url = target.url
+        return True
+
     @property
     def login_paths(self) -> set[str]:
         """The paths to which the steps send a form."""

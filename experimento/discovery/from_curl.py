@@ -6,6 +6,7 @@ import re
 import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
@@ -13,11 +14,13 @@ from celery_accounting.event import Kind
 from comun.config.settings import get_user_environment, variable
 from comun.errors import ConfigurationError
 from comun.http.client import Response
+from comun.http.conditions import find_mismatch, parse_json
 from comun.i18n.language import _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
 from comun.quoting import join_masked, spell_export
+from comun.secrets import mask_url
 from comun.text import clean
 from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser, RequestRefused, read_reason
@@ -43,6 +46,7 @@ from experimento.processes import machine
 from experimento.system.file import env_file
 from experimento.system.file.scaffold import suggest_where
 from experimento.system.file.schema import MARK
+from experimento.system.file.success_flags import find_success_flags
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason
 from experimento.system.request.request_fields import RequestField
 from experimento.system.request.request_values import RequestPart
@@ -145,13 +149,12 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
             )
         )
     describe_application(order, attempt, observer, draft, report)
-    example = suggest_where(response.body)
-    comments = {}
-    if redirect:
-        comments["redirect"] = _("Otra redirección no cuenta como éxito. Amplíe la expresión si rechaza alguno.")
-    else:
-        comments["status"] = capitalise_first(explain_status_only(example, checks_work=match is not None))
-        (report.missing if match is None or example else report.found)(comments["status"])
+    where = {} if redirect else choose_where(response)
+    comments = _explain_checks(attempt, where, report)
+    if where:
+        request["where"] = where
+    if not where:
+        _skip_redirects(put, browser, attempt, report)
     lines = format_header(order, vault)
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
@@ -160,6 +163,34 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         "[request]", request | ({"id": match.place} if match and match.place else {}), comments
     )
     return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
+
+
+def choose_where(response: Response) -> dict[str, bool]:
+    """Return the `where` for the booleans of a response that mean success; empty if it has none."""
+    return find_success_flags(parse_json(response.body), is_deferred=response.status == HTTPStatus.ACCEPTED)
+
+
+def _explain_checks(attempt: Attempt, where: Mapping[str, bool], report: Reporter) -> dict[str, str]:
+    """Say what the file checks of a response. Return the comments of `[request]`, by key."""
+    if read_redirect(attempt.response):
+        return {"redirect": _("Otra redirección no cuenta como éxito. Amplíe la expresión si rechaza alguno.")}
+    if where:
+        conditions = clean(toml_text.format_value(where), 200)
+        comment = _("Una respuesta solo cuenta como servida si cumple {where}.", where=conditions)
+        report.found(comment)
+        return {"where": comment}
+    example = suggest_where(attempt.response.body)
+    comment = capitalise_first(explain_status_only(example, checks_work=attempt.match is not None))
+    (report.missing if attempt.match is None or example else report.found)(comment)
+    return {"status": comment}
+
+
+def _skip_redirects(put: Call, browser: Browser, attempt: Attempt, report: Reporter) -> None:
+    """Send the request straight to where a 307 led it, unless an id confirms the response."""
+    has_id = attempt.match and attempt.match.place
+    if not has_id and browser.skip_redirects(put, attempt.response):
+        _replace_fixed_id(put, attempt.match)
+        report.found(_("«url» es el destino de la redirección: {url}", url=clean(mask_url(put.address), 300)))
 
 
 def describe_application(
@@ -289,6 +320,8 @@ def _warn_about_response(response: Response, browser: Browser, report: Reporter)
     reason = read_reason(response)
     if redirect := read_redirect(response):
         report.missing(redirect.explain_risk())
+    elif find_mismatch(choose_where(response), parse_json(response.body)):
+        report.missing(_("La respuesta indica un fallo. «check» fallará hasta que la petición funcione."))
     elif reason.shows_error:
         warning = _(
             "La respuesta muestra un error, y el archivo la contará como éxito: {answer}", answer=reason.describe()

@@ -14,7 +14,13 @@ from comun.inputs import toml_reader
 from comun.secrets import mask
 from experimento.discovery.browsing import Browser, read_reason, to_answer
 from experimento.discovery.draft import Draft
-from experimento.discovery.from_curl import DiscoveryRequest, describe_application, explain_missing_trace, refuse_login
+from experimento.discovery.from_curl import (
+    DiscoveryRequest,
+    choose_where,
+    describe_application,
+    explain_missing_trace,
+    refuse_login,
+)
 from experimento.discovery.observation import JournalObserver
 from experimento.discovery.redirect_pattern import build_pattern
 from experimento.discovery.redirects import read_redirect
@@ -107,6 +113,8 @@ def _update_response(editor: TomlEditor, system: System, attempt: Attempt, repor
         _replace_request_key(editor, "status", [attempt.response.status], report)
     if redirect is None:
         editor.comment_out("request", "redirect")
+        if not (table.where or table.text) and (where := choose_where(attempt.response)):
+            _replace_request_key(editor, "where", where, report)
     elif (has_new_status or table.redirect) and not _fits_redirect(system, attempt):
         sent = [field.text for field in list_fields(system.tables.put, system.folder)]
         pattern = build_pattern(redirect, sent, system.session.login_paths, varied=attempt.varied)

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from comun.http.conditions import parse_json
 from comun.i18n.language import _
 from comun.installation import accounting_install_command
+from experimento.system.file.success_flags import find_success_flags
 
 _METHODS = ("post", "put", "get")  # in order of preference
 _OUTCOME_FIELDS = ("ok", "success", "status", "state", "result", "healthy", "error", "estado", "resultado")
@@ -24,6 +25,7 @@ class Operation(NamedTuple):
     body: Any = None
     status: int = 200
     pointer: str = ""  # guessed JSON pointer to the request id
+    where: Mapping[str, bool] = {}  # the booleans of the response that mean success
 
 
 class RunningWorker(NamedTuple):
@@ -51,9 +53,23 @@ def _read_operation(document: Mapping[str, Any], method: str, path: str, descrip
     names = [name for name in response_schema.get("properties", {}) if name == "id" or name.endswith(("_id", "Id"))]
     request_schema = _get_json_schema(document, description.get("requestBody"))
     pointer = f"/{min(names, key=len)}" if names else ""
-    return Operation(
-        method.upper(), path, _make_example(document, request_schema) if request_schema else None, int(code), pointer
-    )
+    body = _make_example(document, request_schema) if request_schema else None
+    where = find_success_flags(_sketch_response(document, response_schema), is_deferred=code == "202")
+    return Operation(method.upper(), path, body, int(code), pointer, where)
+
+
+def _sketch_response(document: Mapping[str, Any], schema: Mapping[str, Any], depth: int = _MAX_DEPTH) -> Any:
+    """Return the objects and booleans that every response has. A boolean is false unless its name means success."""
+    schema = _resolve_reference(document, schema)
+    fields: dict[str, Any] = {}
+    for name, inner in schema.get("properties", {}).items() if depth else ():
+        if name not in schema.get("required", ()) and "default" not in inner:
+            continue
+        if inner.get("type") == "boolean":
+            fields[name] = find_success_flags({name: True}).get(f"/{name}", False)
+        else:
+            fields[name] = _sketch_response(document, inner, depth - 1)
+    return fields
 
 
 def _get_json_schema(document: Mapping[str, Any], part: Mapping[str, Any] | None) -> Mapping[str, Any]:
@@ -128,6 +144,9 @@ def _iter_lines(
     else:
         yield _("# Pendiente: indicar dónde está el id de la petición en la respuesta.")
         yield 'id = { json = "/id" }'
+    if operation and operation.where:
+        yield _("# Supuesto, por el nombre: lo que dice una respuesta cuando la petición tiene éxito.")
+        yield f"where = {format_toml_value(operation.where)}"
     yield from _iter_worker_lines(app, workers)
     yield ""
     yield _("# Un testigo confirma que una petición tuvo efecto; sin testigo, basta con que terminen sus tareas.")
@@ -161,10 +180,11 @@ def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iter
 def suggest_where(body: bytes) -> str:
     """Return a value for `where` from a field of a JSON response that seems to state success; "" if none does."""
     document = parse_json(body)
+    if flags := find_success_flags(document):
+        return format_toml_value(flags)
     for name, value in document.items() if isinstance(document, dict) else ():
-        if name.lower() in _OUTCOME_FIELDS and (isinstance(value, bool) or _is_word(value)):
-            success = name.lower() != "error" if isinstance(value, bool) else value  # this response may be a failure
-            return format_toml_value({f"/{name}": success})
+        if name.lower() in _OUTCOME_FIELDS and _is_word(value):
+            return format_toml_value({f"/{name}": value})
     return ""
 
 

@@ -233,3 +233,34 @@ def test_the_advised_installer_fits_the_environment(maker, package, advice, *, s
     worker = machine.LocalProcess(2**22 + 1, (str(Path("env/bin/python")),), tmp_path)
     monkeypatch.setattr(machine, "find_workers", lambda: [worker])
     assert advice in run_init("--curl", f"curl {site.host}/orders -d a=1")
+
+
+@pytest.mark.parametrize("location", ["/v2/orders", "http://HOST/eu/orders?region=1", f"/v2/orders?token={OPAQUE}"])
+def test_the_file_passes_check_after_a_307_to_another_page(location, site):
+    site.redirects = {"/orders": (307, location)}
+    run_init("--curl", f"curl {site.host}/orders -d a=1")
+    assert OPAQUE not in FILE.read_text()
+    assert CliRunner().invoke(check.command, [str(FILE)], standalone_mode=False).return_value == Exit.MET
+    assert site.received[-1][:2] == site.received[1][:2]
+
+
+@pytest.mark.parametrize(
+    ("success", "failure"),
+    [
+        (b'{"ok": true, "cached": false}', b'{"ok": false, "cached": false}'),
+        (b'{"data": {"error": false}}', b'{"data": {"error": true}}'),
+    ],
+)
+@pytest.mark.parametrize("route", ["curl", "vary"])
+def test_a_boolean_that_means_success_is_required(route, success, failure, site):
+    site.page = success
+    if route == "vary":
+        FILE.write_text(
+            f"name = 'a'\n[put]\nurl = 'http://{site.host}/'\nform.email = 'a@example.com'\nmethod = 'POST'\n"
+        )
+    output = run_init(*(("--curl", f"curl {site.host}/") if route == "curl" else ("--vary", "email")))
+    assert "código de estado" not in output
+    outcomes = []
+    for site.page in (success.replace(b'"cached": false', b'"cached": true'), failure):
+        outcomes.append(send_one_request(read_system(FILE, {}.get))[0].outcome)
+    assert outcomes == [RequestOutcome.ACCEPTED, RequestOutcome.REFUSED]

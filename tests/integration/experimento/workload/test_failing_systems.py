@@ -92,7 +92,7 @@ def test_an_overload_is_not_met(length, tmp_path):
     assert json.loads((tmp_path / "runs/latest/summary.json").read_text())["requests"]["intended"] < 240
 
 
-def test_init_says_that_only_the_status_is_checked_and_its_suggestion_works(tmp_path):
+def test_the_file_of_init_fails_a_service_whose_later_answers_are_not_ok(tmp_path):
     numbers = count()
     load = (
         "load",
@@ -106,12 +106,7 @@ def test_init_says_that_only_the_status_is_checked_and_its_suggestion_works(tmp_
         "service>=90%",
     )
     with serve(lambda: {"ok": next(numbers) % 2 == 0}) as url:
-        suggestion = 'where = { "/ok" = true }'
-        assert suggestion in experimento(tmp_path, "init", "--curl", f"curl {url}")[1]
-        code, output = experimento(tmp_path, *load)
-        assert (code, "solo se comprueba el código de estado" in output) == (Exit.MET, True), output
-        file = tmp_path / "experiment.toml"
-        file.write_text(f"{file.read_text()}{suggestion}\n")
+        assert "código de estado" not in experimento(tmp_path, "init", "--curl", f"curl {url}")[1]
         code, output = experimento(tmp_path, *load)
     assert (code, "solo se comprueba el código de estado" in output) == (Exit.NOT_MET, False), output
 
