@@ -4,6 +4,7 @@ A change of a default that fails here would fail a user's sound system too.
 """
 
 import json
+import re
 import shlex
 import shutil
 import sqlite3
@@ -193,7 +194,7 @@ def test_the_capacity_reaches_a_load_that_the_service_can_take(site, options, ta
     command = "capacity --by rate --start 40 --highest 40 --duration 5s --require service>=95%"
     done = site.run(command, format_put(site.start_service(options)) + tables)
     assert_met(done)
-    assert "40 requests per second" in done.stdout
+    assert re.search(r"^Capacity: \D*40 requests", done.stdout, re.MULTILINE), done.stdout
 
 
 def start_gateway(site):
