@@ -52,15 +52,20 @@ class Reference:
         self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
 
     def compare(
-        self, recording: Recording, *, disrupted: Collection[Owner], excused: Collection[str] = ()
+        self,
+        recording: Recording,
+        *,
+        disrupted: Collection[Owner],
+        rerun: Collection[Owner] = (),
+        excused: Collection[str] = (),
     ) -> list[EffectDifference]:
         """Return how a request differs from the baselines.
 
         `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
-        and only then are the server's usual effects compared. `excused` has the targets and the `table.column`s
-        that may be repeated.
+        and only then are the server's usual effects compared. `rerun` names those that ran again. `excused` has the
+        targets and the `table.column`s that may be repeated.
         """
-        return _Comparison(self, recording, disrupted, excused).list_differences()
+        return _Comparison(self, recording, disrupted, rerun, excused).list_differences()
 
     def name_owner(self, owner: Owner) -> str:
         """Return the name under which a report shows a task or the web server."""
@@ -110,12 +115,18 @@ class _Comparison:
     """The comparison of one request with a reference."""
 
     def __init__(
-        self, reference: Reference, recording: Recording, disrupted: Collection[Owner], excused: Collection[str]
+        self,
+        reference: Reference,
+        recording: Recording,
+        disrupted: Collection[Owner],
+        rerun: Collection[Owner],
+        excused: Collection[str],
     ) -> None:
         self._excused = excused
         self._reference = reference
         self._recording = recording
         self._disrupted = disrupted
+        self._cut_short = set(disrupted).difference(rerun)
         self._tallies = reference.counter.tally(recording)
         self._files = FileComparison(reference.files, recording)
         self._usual_sites = [site for site in reference.effects if self._is_compared(site)]
@@ -258,7 +269,8 @@ class _Comparison:
                 other_sites.append(site)
         if not self._files.can_do_without(file_sites):
             return False
-        return all(rows.can_do_without(site) for site in other_sites)  # never true of a mail, which has no rows
+        # This is never true of a mail, which has no rows.
+        return all(rows.can_do_without(site, was_cut_short=site.owner in self._cut_short) for site in other_sites)
 
     def _list_missing_rows(
         self, rows: RowComparison, differences: Sequence[EffectDifference]

@@ -103,7 +103,8 @@ class ObservedRequest:
         self, crash: Crash, effects: Sequence[OwnedEffect] | None = None, *, excused: Collection[str] = ()
     ) -> list[EffectDifference]:
         """Return how the request differs from the baselines, or how it would differ with only these `effects`."""
-        disrupted: set[Owner] = {*self.count_extra_runs(crash), *self.share.taken_over}
+        rerun: set[Owner] = {*self.count_extra_runs(crash), *self.share.taken_over}
+        disrupted = set(rerun)
         if crash.point.trial.hits_web:
             disrupted.add(WEB)
         elif crash.has_begun and not crash.has_returned:
@@ -111,7 +112,8 @@ class ObservedRequest:
         if self.observation.next_ticks:  # no tick made up for these runs, and their work may be unseen
             disrupted.update(self.usual.runs - self._count_bodies(crash))
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
-        differences = self.usual.with_one_copy.reference.compare(recording, disrupted=disrupted, excused=excused)
+        reference = self.usual.with_one_copy.reference
+        differences = reference.compare(recording, disrupted=disrupted, rerun=rerun, excused=excused)
         if routine := self._routine:
             differences = [effect for effect in differences if not routine.explains(effect, recording.effects)]
         return list(map(self._explain_if_shared, differences))

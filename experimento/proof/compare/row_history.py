@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from celery_accounting.effects.digests import Likeness, compare_values
-from celery_accounting.effects.record import Action, RowChange
+from celery_accounting.effects.record import Action, Effect, RowChange
 from experimento.proof.model.names import Guess
 from experimento.proof.model.recording import RELAY, OwnedEffect, Site
 
@@ -51,6 +51,7 @@ class RowHistory:
     sites: set[Site] = field(default_factory=set)  # those that wrote it, even with the same values
     writes: dict[str, list[CellWrite]] = field(default_factory=lambda: defaultdict(list))  # by column
     contested: set[str] = field(default_factory=set)  # the columns that someone else changed meanwhile
+    is_upserted: bool = False  # the statement that added it would have updated an existing row
 
     @property
     def added_by(self) -> Site | None:
@@ -130,7 +131,7 @@ class RequestRows:
             if (site, effect.item) in conditions:
                 changes = [change for change in changes if not self._is_newcomer(change, effect.target)]
             conditions.add((site, effect.item))
-            self._apply_statement(Execution(site, self.executions[site]), changes)
+            self._apply_statement(Execution(site, self.executions[site]), changes, is_upsert=_may_update(effect))
         for describe in (describe_new_row, _describe_without_references, _get_site, _get_owner):
             self._join_replaced_rows(describe)
 
@@ -152,16 +153,24 @@ class RequestRows:
         endings = [(row.initial.get(column, ()), row.writes[column][-1].value) for row in rows]
         return Counter(tuple(last[-1:]) for first, last in endings if compare_values(first, last) is not Likeness.EQUAL)
 
+    def list_new_rows(self, table: str) -> list[RowHistory]:
+        """Return the rows that the request added to a table, and that still exist."""
+        return [row for row in self._histories if row.table == table and row.addition and not row.removal]
+
     def _is_newcomer(self, change: RowChange, table: str) -> bool:
         """Return whether a repeated condition matched a row that the request has never seen: someone else's."""
         return change.table == table and change.before is not None and change.row not in self._stored
 
-    def _apply_statement(self, execution: Execution, changes: Iterable[RowChange]) -> None:
+    def _apply_statement(self, execution: Execution, changes: Iterable[RowChange], *, is_upsert: bool) -> None:
         added = defaultdict(list)
         removed = defaultdict(list)
         for change in changes:
+            if self._has_met_other_insert(execution, change, is_upsert=is_upsert):
+                self._apply_change(execution, change._replace(before={}))
+                continue
             row = self._apply_change(execution, change)
             if change.before is None:
+                row.is_upserted = is_upsert
                 added[row.table].append(row)
                 self.turnovers[row.table].add_row()
             elif change.after is None:
@@ -171,6 +180,17 @@ class RequestRows:
         for table, new_rows in added.items():
             if len(new_rows) == len(removed[table]) == 1:
                 self._join(removed[table][0], new_rows[0])
+
+    def _has_met_other_insert(self, execution: Execution, change: RowChange, *, is_upsert: bool) -> bool:
+        """Return whether a seeming insert updated the row that another part of the request had just added.
+
+        The agent reads a row before each write, and cannot see an uncommitted one. So two upserts at the same moment
+        both look like inserts. Two plain inserts with one key are two rows: SQLite reuses a consumed row's key.
+        """
+        row = self._stored.get(change.row)
+        if change.before is not None or row is None or row.added_by is None:
+            return False
+        return row.added_by.owner != execution.site.owner and (is_upsert or row.is_upserted)
 
     def _apply_change(self, execution: Execution, change: RowChange) -> RowHistory:
         if change.before is None:
@@ -218,6 +238,11 @@ class RequestRows:
         old.contested |= new.contested
         del self._histories[new]
         self._stored[new.id] = old
+
+
+def _may_update(statement: Effect) -> bool:
+    """A plain `INSERT` only adds, and assigns no column."""
+    return statement.action is not Action.ADD or bool(statement.values)
 
 
 def _note_stored_values(row: RowHistory, stored: Mapping[str, Value]) -> None:

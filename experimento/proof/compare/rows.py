@@ -11,6 +11,7 @@ application's code. A row is *new* if the request added it, and otherwise *old*.
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from experimento.proof.compare.row_creators import find_exchanged_tables, has_varying_data
 from experimento.proof.compare.row_history import Execution, RequestRows, RowHistory, describe_new_row
 from experimento.proof.compare.row_values import RowFinding, UsualValues, ValueComparison
 from experimento.proof.compare.unread_rows import UnreadRows
@@ -43,6 +44,7 @@ class RowComparison:
         self._values = ValueComparison(self._usual_values, self._rows, repeated_sites, declared)
         self._usual_counts = [_count_rows(baseline, with_web=with_web) for baseline in self._usual_rows]
         self._counts = _count_rows(self._rows, with_web=with_web)
+        self._exchanged_tables = find_exchanged_tables(self._usual_rows, self._rows, repeated_sites)
 
     def list_repeats(self) -> list[RowFinding]:
         """Return what the repeated sites changed for good, or may have: values, added rows and removed rows."""
@@ -50,6 +52,7 @@ class RowComparison:
         for table in list(self._counts):
             findings += self._list_extra_additions(table)
             findings += self._list_extra_removals(table)
+        findings = [finding for finding in findings if not self._is_other_branch(finding)]
         findings = [self._unread.doubt_if_repairable(finding) for finding in findings]
         findings += self._unread.list_repeats()
         return findings
@@ -64,8 +67,8 @@ class RowComparison:
             do_baselines_agree = all(counts[table].added == usual.added for counts in self._usual_counts)
             if not do_baselines_agree:
                 continue
-            if added.total() >= usual.added.total():  # the rows are there, whichever site added them
-                continue
+            if added.total() >= usual.added.total() or table in self._exchanged_tables:
+                continue  # the rows are there, whichever site added them
             sites_with_fewer_rows = usual.added - added
             for site in sites_with_fewer_rows:
                 if self._unread.is_fully_read(site, table):
@@ -74,17 +77,22 @@ class RowComparison:
     def list_altered(self) -> Iterator[RowFinding]:
         """Yield a finding for each fully read column that ends unlike in every baseline, such as a total of 0."""
         for finding in self._values.list_altered():
-            if self._unread.is_fully_read(finding.site, finding.table):
+            if self._unread.is_fully_read(finding.site, finding.table) and finding.table not in self._exchanged_tables:
                 yield finding
 
-    def can_do_without(self, site: Site) -> bool:
+    def can_do_without(self, site: Site, *, was_cut_short: bool) -> bool:
         """Return whether the rows end as in every baseline, although some of a site's statements are missing.
 
         `state = 'started'` was never stored, but `state = 'done'` was. Or neither `n + 1` nor the later `n - 1` ran.
+        With `was_cut_short`, the fault stopped the site's task or view, and it did not run again.
         """
         usual_rows = self._list_usual_rows(site)
         if not usual_rows or self._unread.includes_site(site):
             return False
+        if all(row.addition and row.table in self._exchanged_tables for row in usual_rows):
+            # A `get_or_create` found its row. But code that was cut short may have had a value of its own for it.
+            tables = {row.table for row in usual_rows}
+            return not (was_cut_short and any(has_varying_data(self._usual_rows, table) for table in tables))
         if any(_must_be_written(site, row) for row in usual_rows):
             return False
 
@@ -119,6 +127,17 @@ class RowComparison:
         tables = {row.table for row in _list_touched_rows(last_baseline, site)}
         is_rebuild = bool(tables) and all(self._is_rebuilt_at_most_once(table) for table in tables)
         return is_rebuild or self._is_full_sweep(site)
+
+    def _is_other_branch(self, finding: RowFinding) -> bool:
+        """Return whether a finding's statement ran, once, only because its task and another swapped turns.
+
+        A task inserts its order unless it finds one, and then updates that.
+        """
+        is_new_site = self._repeated_sites.get(finding.site) == 0
+        if not (is_new_site and finding.table in self._exchanged_tables):
+            return False
+        rows = _list_touched_rows(self._rows, finding.site)
+        return self._rows.executions[finding.site] <= len(rows) == _count_new_rows(rows)
 
     def _list_usual_rows(self, site: Site) -> list[RowHistory]:
         """Return the rows that a site wrote in all the baselines together."""
@@ -289,8 +308,7 @@ def _count_new_rows(rows: Iterable[RowHistory]) -> int:
 
 def _list_added_rows(rows: RequestRows, site: Site, table: str) -> list[RowHistory]:
     """Return the rows that a site added to a table, and that still exist."""
-    added = [row for row in rows.histories if row.added_by == site and row.table == table]
-    return [row for row in added if not row.removal]
+    return [row for row in rows.list_new_rows(table) if row.added_by == site]
 
 
 def _count_copies(rows: Sequence[RowHistory]) -> int:

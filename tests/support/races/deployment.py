@@ -79,6 +79,7 @@ class Races(CrashedApp):
         self._sinks = sinks
         self._kill_keys = ""
         self._web_port = 0
+        self.views_module = "tests.support.races.views"
         urls = {"sqlite": f"sqlite:///{folder}/app.db", "postgresql": url.replace("postgresql", "postgresql+psycopg")}
         self._engines = {
             name: sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool) for name, url in urls.items()
@@ -131,7 +132,7 @@ class Races(CrashedApp):
         """Return the exit code of the proof of one of `races.views`."""
         if not self._web_port:
             self._web_port = free_port()
-            server = f"-m flask --app tests.support.races.views:web run --port {self._web_port} >>web.log 2>&1"
+            server = f"-m flask --app {self.views_module}:web run --port {self._web_port} >>web.log 2>&1"
             self.run(f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(server, 'web.pid')}")
             wait_until(lambda: is_listening(self._web_port), 60)
         return self._diagnose_file(_VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view), options)
@@ -179,9 +180,9 @@ class Races(CrashedApp):
     def read_orders(self):
         """Return the final state and the number of mails of each request that the latest proof overlapped."""
         jobs = [row.request for row in self.report.overlap_rows if row.request]
-        return {job: {"state": self._read_state(job), "mails": self._sinks.marks.count([job, "mail"])} for job in jobs}
+        return {job: {"state": self.read_state(job), "mails": self._sinks.marks.count([job, "mail"])} for job in jobs}
 
-    def _read_state(self, job):
+    def read_state(self, job):
         """Return the state in an order's row, key, hash or file; None if it has none."""
         states = [path.read_text() for path in self.folder.glob(f"{job}.state")]
         for engine in self._engines.values():

@@ -1,0 +1,40 @@
+"""A view and its task create one row. Whichever adds it, the proof reports a missing write only if the row shows it."""
+
+import pytest
+
+from experimento.proof.model.points import has_missing
+from tests.support.races.deployment import deploy_races
+
+pytestmark = pytest.mark.extended
+MODULE = "tests.support.races.upserts"
+slow = pytest.mark.slow
+VIEWS = [  # each with its option, and whether some trial leaves the order unfinished
+    ("do_update-view_holds", "--errors", False),  # both writes look like inserts
+    ("do_update-view_holds-forgotten", "--errors", True),
+    ("update_or_create-task_first", "--errors", False),
+    pytest.param("do_update-task_holds", "--prove", False, marks=slow),
+    pytest.param("do_nothing-task_holds", "--prove", False, marks=slow),
+    pytest.param("or_replace-task_first", "--prove", False, marks=slow),
+    pytest.param("or_ignore-task_first", "--prove", False, marks=slow),
+    pytest.param("or_ignore-task_first-late", "--errors", True, marks=slow),  # the view's `queued` stays
+    pytest.param("get_or_create-task_first", "--prove", False, marks=slow),
+    pytest.param("get_or_create-task_first-late", "--prove", True, marks=slow),
+]
+
+
+@pytest.fixture(scope="module")
+def races(tmp_path_factory):
+    with deploy_races(tmp_path_factory.mktemp("upserts"), [f"\nimport {MODULE}\n"]) as races:
+        races.views_module = MODULE
+        yield races
+
+
+@pytest.mark.parametrize(("view", "option", "is_harmful"), VIEWS)
+def test_a_write_is_missing_only_if_its_row_ends_otherwise(races, view, option, is_harmful):
+    races.diagnose_view(view, option)
+
+    rows = [row for row in races.report.crashes if row.was_made and row.is_compared and not row.point.trial.hits_web]
+    reported = {row.point: has_missing(row.effects) for row in rows}
+    assert reported == {row.point: races.read_state(row.request) != "done" for row in rows}, races.output
+    assert rows
+    assert any(reported.values()) is is_harmful
