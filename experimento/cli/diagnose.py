@@ -42,6 +42,7 @@ from experimento.proof import under_load
 from experimento.proof.model.severity import Severity
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.proof.runner import list_named_effects, recover, run_proof
+from experimento.system.file.schema import Application
 from experimento.system.reading import System
 
 _RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's page, which is slow to render
@@ -51,8 +52,8 @@ _RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's pag
     help=N_("""Lista los riesgos de los ajustes de una aplicación de Celery, con su remedio y su precio.
 
     Por omisión solo lee los diarios y el broker. Con --prove provoca una caída en cada paso de cada tarea de una
-    petición, con kill -9 a los procesos que nombra el archivo. Con --errors hace fallar cada efecto de esa
-    petición. No use ninguna de las dos en producción. Tras cambiar un ajuste, muestra el antes y el después.
+    petición, con kill -9 a los procesos que nombra el archivo, y hace fallar cada uno de sus efectos. --errors hace
+    solo lo segundo. No use ninguna de las dos en producción. Tras cambiar un ajuste, muestra el antes y el después.
 
     Códigos de salida: 0 sin riesgos, 1 con algún riesgo, 2 si falta evidencia.
 
@@ -65,11 +66,11 @@ _RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's pag
     """)
 )
 @system_options.application
-@localized.option("--prove", is_flag=True, help=N_("Provoca una caída en cada paso de una petición."))
+@localized.option("--prove", is_flag=True, help=N_("Provoca una caída en cada paso de una petición, y sus errores."))
 @localized.option(
     "--errors/--no-errors",
     default=None,
-    help=N_("Hace fallar cada efecto de una petición. Con --prove, por omisión decide «errors» en [app]."),
+    help=N_("Hace fallar cada efecto de una petición. --prove lo incluye, salvo con «errors = false» en [app]."),
 )
 @localized.option(
     "--overlaps/--no-overlaps",
@@ -82,7 +83,7 @@ _RENDER_INTERVAL = 30.0  # seconds between two versions of a running proof's pag
 @localized.option(
     "--severity",
     type=click.Choice([severity.value for severity in Severity], case_sensitive=False),
-    help=N_("Con high, solo prueba lo que puede dar un hallazgo grave, errores incluidos, y solo esos dan código 1."),
+    help=N_("Con high, solo prueba lo que puede dar un hallazgo grave, y solo esos dan código 1."),
 )
 @localized.option(
     "--task",
@@ -154,9 +155,10 @@ def command(
         described = offer_to_vary(described) or described
         warn_of_fixed_addresses(described, make_reporter())
     workers = read_current_workers(described)
-    with_errors = (prove and _has_errors_by_default(described, is_high_only=is_high_only)) if errors is None else errors
+    app = described.tables.app or Application()
+    with_errors = (prove and app.errors) if errors is None else errors
     if overlaps is None:
-        overlaps = bool(prove and described.tables.app and described.tables.app.overlaps)
+        overlaps = prove and app.overlaps
     report, deployment = _inspect(
         described, workers, with_crashes=prove, with_errors=with_errors, with_overlaps=overlaps
     )
@@ -291,12 +293,6 @@ def _prove(
     write_proof(folder, stored, report)
     _report_restarts(set(under_load.list_restarted_processes(system)) - initial_processes)
     return report
-
-
-def _has_errors_by_default(system: System, *, is_high_only: bool) -> bool:
-    """Most high findings come from errors, so `--severity high` tries them unless the file says otherwise."""
-    app = system.tables.app
-    return app.errors if app and "errors" in app.model_fields_set else is_high_only
 
 
 def _refuse_proof_options(ctx: click.Context, *, has_trials: bool) -> None:

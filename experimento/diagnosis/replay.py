@@ -107,7 +107,7 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         ]
         idle = proof.usual.idle_tick
         idle = idle and replace(idle, observation=idle.observation.ignore(entries))
-        declared = Declarations.from_table(system.tables.app)
+        declared = _read_declarations(system, proof.usual.declared)
         if _lacks_trials(report) and _raises_severity(proof.usual, declared):
             raise NeedsNewTrials(
                 _("Con estos long_tasks, brief_tasks y treat_as, faltan ensayos que la prueba omitió.")
@@ -133,6 +133,15 @@ def replay_proof(report: DiagnosisReport, proof: StoredProof, system: System) ->
         system,
         proof.seen_effects,
     )
+
+
+def _read_declarations(system: System, stored: Declarations) -> Declarations:
+    """A proof keeps the `lost_work` with which it was judged, unless the file sets that key."""
+    app = system.tables.app
+    declared = Declarations.from_table(app)
+    if app and "lost_work" in app.model_fields_set:
+        return declared
+    return replace(declared, is_lost_work_high=stored.is_lost_work_high)
 
 
 def _lacks_trials(report: DiagnosisReport) -> bool:

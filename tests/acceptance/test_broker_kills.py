@@ -36,7 +36,7 @@ def races(tmp_path, name):
 @pytest.mark.parametrize("name", mark_recorded(BROKERS))  # test_crash_proof.py kills a broker live
 def test_a_queued_task_is_lost_only_if_the_broker_forgets_it(request, name):
     _options, _countdown, severity = BROKERS[name]
-    result = prove_variant(request, "broker", Case(name, "none"), "--prove")
+    result = prove_variant(request, "broker", Case(name, "none"), "--prove", "--no-errors")
 
     rows = [row for row in result.report.crashes if row.point.trial.value == "broker_kill"]
     assert [row.point.task for row in rows] == [name, "notify"]

@@ -133,7 +133,7 @@ def test_the_undo_record_of_a_killed_proof_starts_the_container_without_pauses(a
     app.start_redis()
     kill = f"{list_commands('worker')['kill']} && touch killed && while [ -e killed ]; do sleep 0.1; done"
     app.deploy_container(pool="solo", process={"kill": kill})
-    argv = app.make_command("diagnose", "--prove")
+    argv = app.make_command("diagnose", "--prove", "--no-errors")
     with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.DEVNULL) as proof:
         try:
             wait_until((app.folder / "killed").exists, 120)

@@ -146,7 +146,7 @@ def test_a_second_run_that_hits_its_own_unique_key_is_blamed_and_the_worker_keep
     environment = {name: value for name, value in app.environment.items() if name not in ("UNIQUE", "ONLY_IN_WORKER")}
     options = {"cwd": app.folder, "env": environment | {"BROKER_URL": app.redis.replace("/0", "/5")}, "timeout": 1_200}
     assert "no coincide con ningún proceso" in forks.run(app.make_command("check"), **options).stdout
-    done, report = forks.run(app.make_command("diagnose", "--prove"), **options), app.read_report()
+    done, report = forks.run(app.make_command("diagnose", "--prove", "--no-errors"), **options), app.read_report()
     rows = [row for row in report.crashes if row.point.step == "finished"]
     assert [row.outcome for row in rows] == ["failed", "failed"], done.stdout + done.stderr
     assert {(one.diagnosis, one.remedy.value) for row in rows for one in row.findings} == {
@@ -200,7 +200,7 @@ def test_a_proof_that_gives_up_on_a_slow_start_leaves_a_worker_without_pauses(ap
 def test_an_interrupt_leaves_one_worker_that_cannot_be_paused(app):
     app.start_redis()
     app.deploy(pool="solo")
-    argv = app.make_command("diagnose", "--prove")
+    argv = app.make_command("diagnose", "--prove", "--no-errors")
     with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.PIPE, text=True) as proof:
         assert any(line.startswith("[1/") for line in proof.stdout)
         proof.send_signal(signal.SIGTERM)

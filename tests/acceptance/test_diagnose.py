@@ -118,8 +118,10 @@ def test_the_options_and_the_file_choose_between_crashes_and_errors(app, monkeyp
         return CliRunner().invoke(diagnose_cli.command, words).output
 
     for key, options, with_crashes, with_errors in [
-        ("", "--prove", True, False),
-        ("", "--prove --errors", True, True),
+        ("", "--prove", True, True),
+        ("errors = false", "--prove", True, False),
+        ("errors = false", "--prove --severity high", True, False),
+        ("errors = false", "--prove --errors", True, True),
         ("", "--errors --task work", False, True),
         ("errors = true", "--prove", True, True),
         ("errors = true", "--prove --no-errors", True, False),
@@ -145,7 +147,7 @@ def test_a_table_for_errors_accepts_no_risk_of_the_settings(app):
 
 def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     deploy(app, settle=20)
-    done, before = diagnose(app, "--prove")
+    done, before = diagnose(app, "--prove", "--no-errors")
     assert done.returncode == Exit.NOT_MET, done.stdout + done.stderr
     assert states(before)[Diagnosis.EARLY_ACK] is RiskState.DEMONSTRATED, done.stdout
     assert states(before)[Diagnosis.KILLED_CHILD] is RiskState.DEMONSTRATED, done.stdout
@@ -156,7 +158,7 @@ def test_the_losses_are_demonstrated_and_the_advised_change_removes_them(app):
     app.client.flushall()  # the messages that the first kill left unacknowledged
     app.config = {"broker_transport_options": {"visibility_timeout": 15}}
     deploy(app, settle=120)
-    done, after = diagnose(app, "--prove", "--duration", "10")
+    done, after = diagnose(app, "--prove", "--no-errors", "--duration", "10")
     # No setting saves a message that Celery has popped from Redis and not yet recorded. A kill under load may hit one.
     losses = [finding for proof in after.proofs for finding in proof.findings if finding.outcome == "lost"]
     assert all("pop_gap" in [fact.code for fact in loss.evidence] for loss in losses), done.stdout

@@ -169,7 +169,7 @@ def test_an_unknown_task_is_refused_before_any_restart(app):
 
 def test_a_killed_proof_keeps_its_rows_and_the_next_one_puts_the_worker_back(app):
     open_shop(app, ["mail"])
-    argv = app.make_command("diagnose", "--prove")
+    argv = app.make_command("diagnose", "--prove", "--no-errors")
     with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.PIPE, text=True) as proof:
         assert any(line.startswith("[2/") for line in proof.stdout)
         wait_until(lambda: len(app.read_report().crashes) == 3, 30)
@@ -200,7 +200,7 @@ def test_lost_zero_is_not_met_when_a_fault_under_load_loses_an_independent_task(
 def test_the_next_proof_disables_the_pauses_left_by_a_proof_killed_during_worker_startup(app):
     wrap = 'test -z "$CELERY_ACCOUNTING_PAUSES" || (sleep 0.3; touch starting); exec {}'
     open_shop(app, ["mail"], wrap=wrap)
-    argv = app.make_command("diagnose", "--prove")
+    argv = app.make_command("diagnose", "--prove", "--no-errors")
     with subprocess.Popen(argv, cwd=app.folder, env=app.environment, stdout=subprocess.DEVNULL) as proof:
         wait_until((app.folder / "starting").exists, 60)
         proof.kill()

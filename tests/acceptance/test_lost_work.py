@@ -1,11 +1,11 @@
-"""`lost_work = "high"`: one failed mail, call or child process, and each way to retry it or to record it."""
+"""One failed mail, call or child process, and each way to retry it or to record it."""
 
-import re
+from dataclasses import replace
 
 import pytest
 
 from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.report.render import render_text
+from experimento.diagnosis.report.render import FORMATS, render_text
 from experimento.exits import Exit
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant
@@ -80,7 +80,7 @@ def races(tmp_path_factory):
 def test_lost_work_fails_the_proof_unless_it_is_retried_or_recorded(request, name):
     _options, _body, code, text = CASES[name]
     options = ("--errors", "--severity", "high")
-    result = prove_variant(request, "lost", Case(name, "none"), *options, app_keys='lost_work = "high"')
+    result = prove_variant(request, "lost", Case(name, "none"), *options, app_keys="")
     assert result.code == code, result.text
     assert text in result.text
     for row in result.report.error_rows:
@@ -90,10 +90,43 @@ def test_lost_work_fails_the_proof_unless_it_is_retried_or_recorded(request, nam
             assert result.truth["work"][row.request]["insert"]
 
 
-def test_a_file_without_the_key_keeps_its_note_which_names_the_key_and_the_exception(tmp_path):
+def test_a_bare_file_fails_a_bare_proof_if_one_503_loses_the_work(races):
+    code = races.diagnose_case(Case("one_call", "none"), "--prove", "--task", "one_call", app_keys="")
+    (row,) = [row for row in races.report.error_rows if row.point.fault_code == "unavailable"]
+    assert not races.count_work(Case("one_call", "none"), row.request)
+    assert (code, row.outcome) == (Exit.NOT_MET, "lost")
+
+
+@pytest.mark.parametrize(
+    ("was_high", "key", "code"),
+    [
+        (False, "", Exit.MET),  # as a proof that was stored while `note` was the default
+        (True, "", Exit.NOT_MET),
+        (False, 'lost_work = "high"', Exit.NOT_MET),
+        (True, 'lost_work = "note"', Exit.MET),
+    ],
+)
+def test_a_stored_proof_keeps_its_lost_work_unless_the_file_sets_it(tmp_path, was_high, key, code):
     recording = load_recording("races/lost-one_mail", tmp_path)
     file = tmp_path / "experiment.toml"
-    file.write_text(file.read_text().replace('lost_work = "high"', ""))
-    report = recording.replay()
-    assert choose_exit_code(report) is Exit.MET
-    assert re.search(r'reintente `ConnectionRefusedError`.*lost_work = "high"', render_text(report, None))
+    file.write_text(file.read_text().replace('lost_work = "high"', "").replace("[app]", f"[app]\n{key}"))
+    usual = recording.proof.usual
+    usual = replace(usual, declared=replace(usual.declared, is_lost_work_high=was_high))
+    report = recording._replace(proof=replace(recording.proof, usual=usual)).replay()
+    assert choose_exit_code(report) is code
+    assert ("reintente `ConnectionRefusedError`" in render_text(report, None)) is (code is Exit.MET)
+
+
+@pytest.mark.parametrize("form", ["text", "html", "markdown", "junit"])
+@pytest.mark.parametrize(
+    ("name", "kinds"),
+    [
+        ("lost-keyed_call", "se probaron: errores; no se probaron: caídas, solapes"),
+        ("view-own_column", "se probaron: solapes; no se probaron: caídas, errores"),
+    ],
+)
+@pytest.mark.parametrize("is_high_only", [False, True])
+def test_the_all_clear_names_the_kinds_of_fault_that_were_tried(tmp_path, form, name, kinds, is_high_only):
+    report = replace(load_recording(f"races/{name}", tmp_path).replay(), is_high_only=is_high_only)
+    verdict = "Ningún hallazgo grave" if is_high_only else "Ningún riesgo, y ningún fallo causó daño"
+    assert f"{verdict}; {kinds}" in " ".join(FORMATS[form](report, None).split())

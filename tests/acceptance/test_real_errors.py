@@ -20,6 +20,7 @@ name = "jobs"
 [app]
 broker = "{broker}"
 journals = "journal"
+lost_work = "note"
 [put]
 task = "{task}"
 args = ["{{id}}"]
@@ -177,7 +178,8 @@ def test_the_hard_limit_follows_a_soft_one_that_does_not_end_the_task(jobs):
 
 @pytest.mark.parametrize(("option", "wait"), [("--errors", "3 min"), pytest.param("--prove", "10 min", marks=slow)])
 def test_a_mark_expires_during_the_wait_that_the_proof_skips(jobs, option, wait):
-    assert jobs.prove("credit", option) == Exit.NOT_MET
+    more_options = ["--no-errors"] if option == "--prove" else []
+    assert jobs.prove("credit", option, *more_options) == Exit.NOT_MET
 
     with redis.Redis.from_url(jobs.app.broker) as store:
         doubled = [row for row in jobs.report.crashes if int(store.get(f"credits:{row.request}") or 0) > 1]

@@ -110,7 +110,7 @@ def test_only_its_own_table_accepts_a_task_that_only_reads(app):
 def test_with_fresh_uploads_the_same_code_imports_twice(app):
     uploads = Uploads(app, WITH_BACKEND)
 
-    code, _text, report = uploads.prove(is_prepared=True)
+    code, _text, report = uploads.prove("--no-errors", is_prepared=True)
 
     imports = uploads.list_imports()
     assert len(imports) > len(set(imports))

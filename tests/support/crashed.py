@@ -129,7 +129,8 @@ class CrashedApp:
         return [sys.executable, "-m", "experimento", *words, "--experiment", "experiment.toml"]
 
     def prove(self, *options):
-        return self.diagnose("--prove", *options)
+        """Run the crashes. A test that also wants the errors passes `--errors`."""
+        return self.diagnose("--prove", "--no-errors", *options)
 
     def diagnose(self, *options, language="es"):
         """Run a proof, or replay its recording. Return the finished command and the diagnosis that it stored."""

@@ -111,7 +111,8 @@ class ManualShop(CrashedApp):
         self.query("INSERT INTO shop_customer (email, points) VALUES ('ana@example.test', 0)")
         self.start_redis("--appendonly", "yes")
         text = (
-            f'name = "shop"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n[require]\ndeadline = "8s"\n'
+            f'name = "shop"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\nlost_work = "note"\n'
+            '[require]\ndeadline = "8s"\n'
             f'[put]\nmethod = "POST"\nurl = "http://127.0.0.1:{self._web_port}/orders"\n'
             '[request]\nid = { json = "/id" }\n'
         )

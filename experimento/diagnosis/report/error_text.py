@@ -237,7 +237,7 @@ def list_error_notes(report: DiagnosisReport, *, is_brief: bool) -> Iterator[Ite
         else:
             lines_by_note[note] += [_("si falla: {effect}", effect=line), *handler_lines]
     for note, exceptions in _collect_losing_exceptions(report.error_rows).items():
-        advice = _('reintente {errors}; con `[app] lost_work = "high"`, esto es un hallazgo', errors=exceptions)
+        advice = _("reintente {errors}", errors=exceptions)
         lines_by_note[note].insert(0, advice)
     for call, note in list_call_notes(report):
         lines_by_note[note].append(_format_line(call))

@@ -73,7 +73,7 @@ def _summarize_high_findings(report: DiagnosisReport, findings: Sequence[RankedF
     """Return "No high finding" or "2 high findings". If a proof did not demonstrate them all, say how many it did."""
     code = choose_exit_code(report)
     if code is Exit.MET:
-        return _("Ningún hallazgo grave")
+        return _add_tried_faults(_("Ningún hallazgo grave"), report)
     if code is Exit.INCONCLUSIVE:  # "No high finding demonstrated, but evidence is missing"
         return _("Ningún hallazgo grave demostrado, pero falta evidencia")
 
@@ -100,6 +100,8 @@ def _list_exclusions(report: DiagnosisReport, findings: Sequence[RankedFinding])
     unexamined = {fact.code for fact in report.unexamined}
     if "uninjectable" in unexamined:  # "an effect could not be made to fail"
         yield _("algún efecto no se pudo hacer fallar")
+    if report.is_proved and choose_exit_code(report) is Exit.MET:  # its verdict names the kinds of fault
+        return
     has_skipped_overlaps = bool(unexamined & {"low_overlaps", "one_slot"})
     if has_skipped_overlaps and not report.overlap_rows:  # "no overlap was tried"
         yield _("no se probó ningún solape")
@@ -116,7 +118,7 @@ def _summarize_risks(report: DiagnosisReport) -> str:
 
     verdicts = [verdict for verdict in judge_risks(report) if verdict.counts]
     if not verdicts:
-        return _describe_no_risk(report)
+        return _add_tried_faults(_describe_no_risk(report), report)
     risks = ngettext("{n} riesgo", "{n} riesgos", len(verdicts), n=count(len(verdicts)))
     if not report.is_proved:
         return risks
@@ -144,6 +146,21 @@ def _describe_no_risk(report: DiagnosisReport) -> str:
     if report.is_proved:
         return _("Ningún riesgo, y ningún fallo causó daño")  # "No risk, and no fault did any harm"
     return _("Ningún riesgo en los ajustes")  # "No risk in the settings"
+
+
+def _add_tried_faults(verdict: str, report: DiagnosisReport) -> str:
+    """Follow the verdict of a proof that passed with "; tried: crashes, errors; not tried: overlaps"."""
+    if not report.is_proved:
+        return verdict
+    rows_by_kind = {_("caídas"): report.crash_rows, _("errores"): report.error_rows, _("solapes"): report.overlap_rows}
+    tried = [kind for kind, rows in rows_by_kind.items() if any(row.was_made for row in rows)]
+    untried = [kind for kind in rows_by_kind if kind not in tried]
+    parts = [verdict]
+    if tried:
+        parts.append(_("se probaron: {faults}", faults=", ".join(tried)))
+    if untried:
+        parts.append(_("no se probaron: {faults}", faults=", ".join(untried)))
+    return "; ".join(parts)
 
 
 def _count_accepted_outcomes(report: DiagnosisReport) -> int:

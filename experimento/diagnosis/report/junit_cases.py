@@ -52,9 +52,9 @@ def render_junit(report: DiagnosisReport) -> str:
     cases += [junit.Case(f"[[accept]] {line}") for line in describe_acceptances(report)]
     cases += [junit.Case(f"{format_effect(call)}: {note}") for call, note in error_text.list_call_notes(report)]
 
-    have_all_passed = not any(case.result for case in cases)
-    if have_all_passed:  # add the headline, so that an inconclusive diagnosis does not look like a pass
-        is_met = choose_exit_code(report) is Exit.MET
+    # The headline says what a pass rests on, and keeps an inconclusive diagnosis from looking like one.
+    is_met = choose_exit_code(report) is Exit.MET
+    if is_met or not any(case.result for case in cases):
         cases.append(junit.Case(headline.format_headline(report), None if is_met else "skipped"))
     return junit.render(report.name, "diagnose", cases, datetime.fromtimestamp(report.time).astimezone())
 

@@ -269,12 +269,11 @@ def _passes_apart_from_skipped_tasks(report: DiagnosisReport) -> bool:
 def _spell_command(report: DiagnosisReport) -> str:
     """Return the command that repeats a diagnosis, such as `diagnose --prove --severity high`."""
     file = str(terminal.shorten_path(Path(report.file))) if report.file else ""
-    tries_errors_by_default = report.with_crashes and report.is_high_only
     options = {
         shell_join("--experiment", clean(file, 1_000)): file not in ("", "experiment.toml"),
         "--prove": report.with_crashes,
-        "--errors": report.with_errors and not tries_errors_by_default,
-        "--no-errors": tries_errors_by_default and not report.with_errors,
+        "--errors": report.with_errors and not report.with_crashes,
+        "--no-errors": report.with_crashes and not report.with_errors,
         "--overlaps": report.with_overlaps,
         "--severity high": report.is_high_only,
     }

@@ -1,7 +1,7 @@
 """Tell a record of failure from a fallback, in code that catches an error and then reports success.
 
-The agent records no values, so `rate = 1.0` and `code = 503` look alike. Only `[app] lost_work = "high"` turns that
-doubt into an undecided result.
+The agent records no values, so `rate = 1.0` and `code = 503` look alike. That leaves the result undecided,
+unless the file has `[app] lost_work = "note"`.
 """
 
 from collections.abc import Iterator

@@ -17,7 +17,7 @@ class Declarations:
 
     is_long_by_task: Mapping[str, bool] = field(default_factory=dict)
     treatments: Mapping[str, Treatment] = field(default_factory=dict)  # by the name of an effect, or by its kind
-    is_lost_work_high: bool = False
+    is_lost_work_high: bool = False  # stored evidence omits it if it is False
     redelivered_tasks: frozenset[str] = frozenset()  # those whose redelivery without any fault is a high risk
 
     @classmethod

@@ -128,12 +128,12 @@ class Application(Table):
     """Tasks that belong to no request, such as Celery beat tasks."""
     ignore_effects: Effects = ()
     """Effects that the proof does not compare, each as a kind and a target (`sql audit`), or a whole kind."""
-    errors: bool = False
+    errors: bool = True
     """Whether `diagnose --prove` also makes each effect fail, as `--errors` does."""
     overlaps: bool = False
     """Whether `diagnose --prove` also runs each task twice at once, as `--overlaps` does."""
-    lost_work: Annotated[Literal["high", "note"], any_case("high", "note")] = "note"
-    """With `high`, it is a finding if one failed mail, call or child process loses a task's work. `init` sets it."""
+    lost_work: Annotated[Literal["high", "note"], any_case("high", "note")] = "high"
+    """With `note`, it is no finding if one failed mail, call or child process loses a task's work."""
     long_tasks: tuple[str, ...] = ()
     """Tasks that take a second or more in production. The proof rates them as long, whatever it measures."""
     brief_tasks: tuple[str, ...] = ()

@@ -52,7 +52,7 @@ class RebuiltBug(CrashedApp):
         if case["has_beat"]:
             self.run(f"exec {_CELERY} beat >>log 2>&1")
         (self.folder / "experiment.toml").write_text(
-            f'name = "bug"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n{trigger}'
+            f'name = "bug"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\nlost_work = "note"\n{trigger}'
             f'[[process]]\nname = "worker"\npid_file = "worker.pid"\nstart = {json.dumps(_WORKER)}\n'
         )
 

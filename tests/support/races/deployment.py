@@ -116,7 +116,7 @@ class Races(CrashedApp):
     def overlap(self, case, *options, every="60s"):
         return self.diagnose_case(case, "--overlaps", *options, every=every)
 
-    def diagnose_case(self, case, *options, every="60s", script=None, app_keys=""):
+    def diagnose_case(self, case, *options, every="60s", script=None, app_keys='lost_work = "note"'):
         """Write a case's experiment file, and return the exit code of its proof. `script` prepares each request."""
         script = script or f"UPDATE jobs SET task = ''; INSERT INTO jobs (id, task) VALUES ('{{id}}', '{case.name}')"  # noqa: S608
         text = _EXPERIMENT.format(

@@ -74,7 +74,7 @@ class Shop(CrashedApp):
         modules = {"worker": worker, "web": _SERVERS[self.plan.framework].format(self.web_port)}
         modules |= {"relay": "shop.relay"} if self.plan.handover.has_relay else {}
         text = (
-            f'name = "shop"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\n'
+            f'name = "shop"\n[app]\nbroker = "{self.broker}"\njournals = "journal"\nlost_work = "note"\n'
             f'[put]\nmethod = "POST"\nurl = "http://127.0.0.1:{self.web_port}/orders"\n'
             '[request]\nid = { json = "/id" }\n[require]\ndeadline = "5s"\n'
         )
