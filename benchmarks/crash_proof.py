@@ -146,7 +146,7 @@ def main() -> None:
         argv = [str(find_binary()), "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
         with subprocess.Popen(argv, cwd=name, stdout=subprocess.DEVNULL) as redis:
             try:
-                measure(checkout, folder, options.rows, [*(options.faults or ["--prove"]), *options.more])
+                measure(checkout, folder, options.rows, [*(options.faults or ["--prove", "--no-errors"]), *options.more])
             finally:
                 redis.terminate()
 
