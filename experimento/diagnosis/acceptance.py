@@ -6,8 +6,7 @@ A table with `errors` covers only injected errors, one with `overlaps` only over
 An exact table, as `accept` writes it, stands alone and covers only what it lists. With `risk`, it covers a risk of the
 settings and the harm that this causes. Without, it covers a harm in the code, or a doubt.
 
-The other tables of one task add up, unless they have `before` or `errors`. With `errors`, they also cover their harm
-after a supplementary error of any effect.
+The other tables of one task add up, unless they have `before` or `errors`.
 """
 
 from collections import Counter, defaultdict
@@ -183,7 +182,7 @@ def concerns(table: Acceptance, harm: Harm) -> bool:
     is_coverable = _needs_own_table(harm) if table.is_exact else harm.is_crash_outcome
     if not (is_coverable and has_outcome):
         return False
-    if not table.gaps or ANY_CRASH in table.gaps or (harm.is_supplementary and not table.is_exact):
+    if not table.gaps or ANY_CRASH in table.gaps:
         return True
     return harm.gap is not None and is_listed(harm.gap.kind, harm.gap.target, table.gaps)
 

@@ -12,15 +12,13 @@ from experimento.diagnosis.frames import add_frames
 from experimento.diagnosis.harms import list_harms
 from experimento.diagnosis.model import EARLY_WRITES, DiagnosisReport
 from experimento.diagnosis.report.assumptions import list_assumptions
-from experimento.diagnosis.report.error_text import list_unexamined_errors
 from experimento.diagnosis.report.patch_text import WEAK_BASELINES
 from experimento.diagnosis.report.risk_text import format_task_names
 from experimento.diagnosis.risk_rating import rate_after_proof
 from experimento.diagnosis.unmatched import check_column_names, check_effect_names
 from experimento.proof.compare.usual import UsualRequest
-from experimento.proof.judge.stored_harms import drop_isolation_doubts, drop_lone_abandoned_lock
 from experimento.proof.model.harm import Harm, HarmKind
-from experimento.proof.model.points import BASELINE, Doubt, name_effect
+from experimento.proof.model.points import BASELINE, name_effect
 from experimento.proof.model.severity import Damage, Severity
 from experimento.proof.wording import explain_unexamined_overlap, format_point
 from experimento.system.reading import System
@@ -83,7 +81,7 @@ def _note_early_writes(report: DiagnosisReport, usual: UsualRequest) -> Diagnosi
 
 
 def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
-    """Any fault looks harmless if the request never does its work. With `--severity high`, that is missing evidence."""
+    """Any fault looks harmless if the request never does its work. That is missing evidence."""
     notes = [note for note in report.notes if note.code not in WEAK_BASELINES]  # a replay has the old ones
     unexamined = [fact for fact in report.unexamined if fact.code not in WEAK_BASELINES]
     facts = []
@@ -93,8 +91,7 @@ def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> Diagno
         notes.append(Fact.of("no_work", tasks=format_task_names(list(usual.runs))))
     elif usual.runs and usual.is_idle and not (facts or usual.has_witness or _list_doubted_readers(usual)):
         facts.append(Fact.of("idle_tasks", tasks=format_task_names(list(usual.runs))))
-    (notes if report.is_high_only or usual.needs_work else unexamined).extend(facts)
-    return replace(report, notes=tuple(notes), unexamined=tuple(unexamined))
+    return replace(report, notes=(*notes, *facts), unexamined=tuple(unexamined))
 
 
 def _note_possible_sweepers(report: DiagnosisReport, usual: UsualRequest, deployment: Deployment) -> DiagnosisReport:
@@ -112,30 +109,19 @@ def apply_experiment_file(
     report: DiagnosisReport, system: System, seen_effects: Collection[tuple[EffectKind, str]]
 ) -> DiagnosisReport:
     """Set aside the harm that the file accepts, and name the file's entries that match nothing."""
-    rows = [replace(row, needs_result=report.is_high_only) for row in report.crashes]
-    report = set_aside_unexamined(apply_acceptances(replace(report, crashes=tuple(rows))))
+    report = _note_untried_overlaps(apply_acceptances(report))
     return replace(report, unmatched=(*report.unmatched, *check_effect_names(system, report, seen_effects)))
 
 
-def set_aside_unexamined(report: DiagnosisReport) -> DiagnosisReport:
-    """List under "Not examined" the doubts that count only with `--severity high`."""
+def _note_untried_overlaps(report: DiagnosisReport) -> DiagnosisReport:
+    """List under "Not examined" the overlaps that have no result, and need none."""
     unexamined = [fact for fact in report.unexamined if fact.code not in _DOUBTS]  # a replay has the old ones
-    unexamined += [*list_unexamined_errors(report.error_rows), *_list_unread_repeats(report)]
     unexamined += [
         Fact.of("undecided_overlap", point=format_point(row.point), why=explain_unexamined_overlap(row))
         for row in report.overlap_rows
         if row.is_unexamined
     ]
-    rows = report.crashes
-    if not report.is_high_only:
-        rows = tuple(drop_lone_abandoned_lock(drop_isolation_doubts(row)) for row in rows)
-    return replace(report, crashes=rows, unexamined=tuple(unexamined))
-
-
-def _list_unread_repeats(report: DiagnosisReport) -> list[Fact]:
-    effects = [effect for row in report.crashes for effect in row.effects if effect.doubt is Doubt.ISOLATION]
-    places = dict.fromkeys((effect.target, effect.where) for effect in effects)
-    return [Fact.of("unread_repeat", table=table, where=where) for table, where in places]
+    return replace(report, unexamined=tuple(unexamined))
 
 
 def note_ignored_effects(ignored: Sequence[str]) -> list[Fact]:

@@ -9,7 +9,7 @@ from experimento.account.outcomes import Outcome
 from experimento.causes.model import Fact
 from experimento.diagnosis.acceptance import Coverage, is_listed, name_kind
 from experimento.diagnosis.harms import list_harms
-from experimento.diagnosis.model import EARLY_WRITES, Acceptance, DiagnosisReport
+from experimento.diagnosis.model import Acceptance, DiagnosisReport
 from experimento.journal.effects import EffectTail
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.harm import Harm
@@ -70,10 +70,7 @@ def check_effect_names(system: System, report: DiagnosisReport, seen: _Effects) 
         yield from _check_items("`[app] treat_as`", effects, seen)
     ignored = app.ignore_effects if app else ()  # such an entry matches no harm, and is no typo
     coverage = Coverage(report)
-    has_early_writes = any(fact.code == EARLY_WRITES for fact in report.unexamined)
     for table in report.acceptances:
-        if has_early_writes and table.kind == "only_reads":  # a stored file may have it for such a request
-            continue
         if table.is_known and not table.risk:
             facts = _check_table(table, report, coverage, seen)
             yield from (fact for fact in facts if fact.values.get("entry") not in ignored)

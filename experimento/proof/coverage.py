@@ -34,7 +34,7 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
         return
     wanted = plan._replace(points=[point for point in plan.points if _is_wanted(point, request)])
     omitted = {point for point in wanted.points if request.is_high_only and not can_be_high(point, follower.usual)}
-    optional = {point for point in wanted.points if point.is_supplementary or point.may_stay_undecided}
+    optional = {point for point in wanted.points if point.may_stay_undecided}
     results.planned = frozenset(point.task for point in set(wanted.points) - omitted - optional)
     results.idle_tasks = {point.task for point in plan.points if point.process} - results.planned
     web = follower.web
@@ -48,7 +48,7 @@ def record_plan(plan: CrashPlan, follower: Follower, request: ProofRequest, resu
     results.omitted_trials = len(selected) - len(results.points)
     if any(point.rival for point in selected) and not any(point.rival for point in results.points):
         results.unexamined.append(Fact("low_overlaps"))
-    _drop_impossible_overlaps(follower, request, results)
+    _drop_impossible_overlaps(follower, results)
     results.owed_points = [point for point in wanted.points if point not in omitted]
     if request.is_high_only:
         results.owed_points = list(_add_worker_kills(results.owed_points, follower))
@@ -79,7 +79,7 @@ def _list_spared_tasks(omitted: Collection[CrashPoint], usual: UsualRequest) -> 
     return tuple(sorted({point.task for point in omitted if can_be_high(point, if_long)}))
 
 
-def _drop_impossible_overlaps(follower: Follower, request: ProofRequest, results: ProofResults) -> None:
+def _drop_impossible_overlaps(follower: Follower, results: ProofResults) -> None:
     """Leave out the overlaps of the workers that have one slot for their queues, and say how to get two."""
     instances = follower.list_instances()
     task_overlaps = [point for point in results.points if point.rival and not point.trial.hits_web]
@@ -89,9 +89,7 @@ def _drop_impossible_overlaps(follower: Follower, request: ProofRequest, results
         workers = [worker for worker in list_workers(instances) if queues.intersection(worker.queues)]
         if len(workers) == 1 and (workers[0].pool == "solo" or workers[0].concurrency == 1):
             impossible = [point for point in task_overlaps if point.process == name]
-            is_optional = request.is_high_only and all(point.may_stay_undecided for point in impossible)
-            facts = results.unexamined if is_optional else results.notes
-            facts.append(Fact.of("one_slot", name=name))
+            results.notes.append(Fact.of("one_slot", name=name))
             results.points = [point for point in results.points if point not in impossible]
 
 

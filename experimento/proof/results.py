@@ -50,7 +50,7 @@ class ProofResults:
     has_errors: bool = False  # errors were asked for, and the agent can inject them
     task_names: Collection[str] = ()  # all the request's tasks
     planned: frozenset[str] = frozenset()  # the names of the tasks that can be crashed
-    idle_tasks: Collection[str] = ()  # with errors alone, those that have only supplementary ones, or none
+    idle_tasks: Collection[str] = ()  # those for which the options select no fault
     omitted_trials: int = 0  # those that `is_high_only` left out
     start_failures: Mapping[str, str] = field(default_factory=dict)  # as in `Restarter`
     owed_points: list[CrashPoint] = field(default_factory=list)  # the whole plan, with what `--task` leaves out

@@ -10,7 +10,6 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Fact
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.diagnosis.report.crash_table import (
     LONGEST_CELL,
@@ -276,16 +275,6 @@ def _find_unretried_errors(rows: Sequence[CrashRow]) -> dict[CrashPoint, str]:
 def _also_follows_lost_answer(point: CrashPoint, exception: str, rows: Sequence[CrashRow]) -> bool:
     errors = [row.error for row in rows if row.point.effect == point.effect and row.point.lets_effect_happen]
     return any(error and error.exception == exception for error in errors)
-
-
-def list_unexamined_errors(rows: Sequence[CrashRow]) -> Iterator[Fact]:
-    """Yield an entry of "Not examined" for each line whose supplementary errors stayed undecided."""
-    points_by_line = defaultdict(list)
-    for row in rows:
-        if row.is_unexamined and row.point.effect:
-            points_by_line[_format_line(row.point.effect), row.why].append(row.point)
-    for (line, why), points in points_by_line.items():
-        yield Fact.of("undecided_errors", effect=line, faults=name_faults(points), why=why)
 
 
 def list_call_notes(report: DiagnosisReport) -> Iterator[tuple[RequestEffect, str]]:

@@ -3,7 +3,7 @@
 from comun.i18n.language import N_
 from experimento.diagnosis.model import EARLY_WRITES, ENDED_UNCOMMITTED
 
-WEAK_BASELINES = {  # with `--severity high`, these are notes
+WEAK_BASELINES = {  # these are notes; a stored diagnosis may have them under "Not examined"
     "failing_call": N_(
         "`{effect}` ({where}) falla en todas las peticiones, así que no se pudo probar. Su servidor de pruebas "
         "está parado o responde con un error: mire su log. Si eso es normal, póngalo en `[app] ignore_effects`."
@@ -131,13 +131,13 @@ SENTENCES = {
         "las lecturas y de los procesos hijos. Necesitan el celery_accounting actual."
     ),
     **WEAK_BASELINES,
-    "unread_repeat": N_(
+    "unread_repeat": N_(  # only in a stored diagnosis
         "Los valores que deja en `{table}` la repetición de {where}. Para leerlos, repita la prueba con un aislamiento "
         "menor que `SERIALIZABLE`."
     ),
-    "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),
+    "undecided_errors": N_("Lo que pasa si falla {effect} ({faults}): {why}."),  # only in a stored diagnosis
     "undecided_overlap": N_("El solape «{point}»: {why}."),
-    "one_slot": N_(
+    "one_slot": N_(  # only in a stored diagnosis
         "El solape de las dos copias que publica la petición, porque `{name}` solo ejecuta una tarea a la vez. "
         "Arránquelo con `--concurrency 2` y un pool que no sea `solo`."
     ),

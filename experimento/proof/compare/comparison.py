@@ -209,6 +209,8 @@ class _Comparison:
             taken = min(shortfall, tally.count)
             if taken == 0 or not _makes_up_for(tally.effect, missing, is_relay=is_relay):
                 continue
+            if new_site.owner == WEB and WEB not in self._disrupted and tally.effect.changes:
+                continue  # the view only got there before its task, and `rows` says whether the row ends the same
             shortfall -= taken
             tally.count -= taken
             tally.changes -= taken

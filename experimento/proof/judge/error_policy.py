@@ -318,8 +318,7 @@ def _list_harms(analysis: Analysis, completion: HarmKind) -> Iterator[Harm]:
     case = LOSSES_AFTER_ERROR[completion].cause.blame(injected, *describe_differences(analysis.missing))
     yield Harm.blame(completion, point, case, analysis.missing, explain_loss(completion, analysis))
 
-    # The doubts of a *supplementary* error, such as a hang-up, change no exit code.
-    if analysis.altered_messages and not point.is_supplementary:
+    if analysis.altered_messages:
         case = OTHER_CONTENT.blame(*describe_differences(analysis.altered_messages))
         yield Harm.blame(HarmKind.UNDECIDED, point, case, analysis.altered_messages)
 

@@ -63,8 +63,6 @@ def decide(analysis: Analysis) -> TrialVerdict:
     if overlap.second_run is SecondRun.CUT_SHORT and not harms:  # the hold ended before the second run could race
         why = _("una caducidad o un límite de tiempo no dejó esperar a la segunda ejecución. Alárguelo para la prueba")
         return TrialVerdict(HarmKind.UNDECIDED, why=why)
-    if _are_only_doubts(effects) and analysis.point.may_stay_undecided:  # it goes under "Not examined"
-        return TrialVerdict(HarmKind.UNDECIDED, effects=effects)
 
     if harms:
         kind = harms[0].kind  # the worst

@@ -70,8 +70,6 @@ def list_hidden_doubts(
 
     A retry charges twice, and also runs `convert` twice. Accepting the charge does not explain `convert`.
     """
-    if _may_stay_undecided(row):
-        return []
     known = _KnownHarms(harms, accepted)
     doubts = [effect for effect in row.effects if not _is_explained(effect, row, known)]
     names = [f"{effect.kind} {effect.target}" for effect in doubts] + _list_undecided_tasks(row)
@@ -143,48 +141,12 @@ def _is_explained(effect: EffectDifference, row: CrashRow, known: _KnownHarms) -
     return False
 
 
-def _may_stay_undecided(row: CrashRow) -> bool:
-    """Return whether a row's doubts need no finding, as after a *supplementary* error such as a hang-up."""
-    if row.point.may_stay_undecided:  # a race of two copies, or of a view and its task
-        return True
-    return row.point.is_supplementary and not row.needs_result
-
-
 def _list_undecided_tasks(row: CrashRow) -> list[str]:
     """Return the other tasks that the fault hit, and whose end is unknown or whose second run nothing checked."""
     undecided = {CrashOutcome.UNKNOWN}
     if not (row.is_counted or row.is_compared):
         undecided.add(CrashOutcome.RAN_TWICE)
     return [task for task, outcome in row.others.items() if outcome in undecided]
-
-
-def drop_isolation_doubts(row: CrashRow) -> CrashRow:
-    """Return the row without the doubts that exist only because the agent cannot read rows under SERIALIZABLE."""
-
-    def is_isolation_doubt(harm: Harm) -> bool:
-        doubts = {effect.doubt for effect in harm.effects if not effect.deviation.is_harm}
-        return harm.kind is HarmKind.UNDECIDED and doubts == {Doubt.ISOLATION}
-
-    harms = list_row_harms(row, ())
-    rest = [harm for harm in harms if not is_isolation_doubt(harm)]
-    if len(rest) == len(harms) or has_unknown_task(row):
-        return row
-    return replace(
-        row,
-        diagnoses=tuple(harm.to_document(row.effects) for harm in rest),
-        are_doubts_accepted=all(harm.kind is not HarmKind.UNDECIDED for harm in rest),
-    )
-
-
-def drop_lone_abandoned_lock(row: CrashRow) -> CrashRow:
-    """Return the row without findings, if all that remains is the lock that a dropped task left. A tick keeps its own.
-
-    So accepting a task's loss also accepts its lock.
-    """
-    causes = {finding.diagnosis for finding in row.findings}
-    if causes == {Diagnosis.STALE_LOCK} and not row.next_tick:
-        return replace(row, diagnoses=())
-    return row
 
 
 def has_unknown_task(row: CrashRow) -> bool:

@@ -49,7 +49,7 @@ def judge_trial(evidence: Evidence, usual: UsualRequest | None) -> CrashRow:
     """Return the report's row for a trial. `usual` has the baselines, and is None if the workers record no effects."""
     policy = choose_policy(evidence)
     verdict = judge(evidence, policy, usual)
-    row = make_row(verdict, evidence, usual)
+    row = replace(make_row(verdict, evidence, usual), needs_result=True)
     if evidence.stands_in_for:  # that point was skipped, and borrows the result of this harmless trial
         return replace(row, point=evidence.stands_in_for, shared_with=row.point, seconds=0.0, excused=())
     return row

@@ -195,11 +195,6 @@ class Harm:
         return self.row.overlap.racy_lock if self.row and self.row.overlap else ""
 
     @property
-    def is_supplementary(self) -> bool:
-        """As in `CrashPoint`. A permanent error is half done only as one outage, which is supplementary too."""
-        return self.trigger.is_supplementary or (self.trigger.is_permanent and self.kind is HarmKind.HALF_DONE)
-
-    @property
     def error(self) -> ErrorResult | None:
         return self.row.error if self.row else None
 

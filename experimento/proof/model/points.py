@@ -172,7 +172,10 @@ class CrashPoint:
 
     @property
     def may_stay_undecided(self) -> bool:
-        """Whether this is an overlap that changes no exit code if it has no result."""
+        """Whether this is an overlap that changes no exit code if it has no result.
+
+        A sound request may rule it out, as a view does that waits for its task.
+        """
         return self.rival in (Rival.COPY, Rival.OWN_TASK)
 
     @property
@@ -192,14 +195,6 @@ class CrashPoint:
     def refused_connection(self) -> tuple[str, int] | None:
         """The call that fails in the place of its mail, because the server is down."""
         return self.effect.connection if self.effect and self.fault is Fault.REFUSED else None
-
-    @property
-    def is_supplementary(self) -> bool:
-        """Whether this error changes an exit code only by a harm that no other error shows, and not by a doubt."""
-        if not (self.fault and self.effect):
-            return False
-        is_extra_place = self.effect.is_read or self.effect.is_first_of_batch or bool(self.refused_connection)
-        return is_extra_place or self.fault in self.effect.extra_faults
 
     def loses_accepted_work(self, *, lacks_effects: bool) -> bool:
         """Return whether this is an error of a task's mail, call or child process, and some work is undone after it.

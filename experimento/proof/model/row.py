@@ -177,7 +177,7 @@ class CrashRow:
     kept_keys: tuple[ExpiredKey, ...] = ()  # it could not do so safely, and the result depends on that
     worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
-    needs_result: bool = False  # with `--severity high`, a supplementary error has to be decided too
+    needs_result: bool = False  # False in a stored row whose release left some doubts out of the verdict
     overlap: OverlapResult | None = None
     next_tick: NextTick | None = None
     shared_with: CrashPoint | None = None  # the point whose trial gave this result, if it had none of its own
@@ -238,11 +238,18 @@ class CrashRow:
         if self.outcome is not CrashOutcome.UNKNOWN:
             return False
         if self.point.may_stay_undecided:
-            return True
-        if self.needs_result or self.kept_keys:
+            return not (self.diagnoses or self.accepted)
+        return not self.needs_result and self._was_tolerated
+
+    @property
+    def _was_tolerated(self) -> bool:
+        """Whether its doubt is one of those that a stored proof without `needs_result` passed with."""
+        point = self.point
+        if self.kept_keys or not (point.fault and point.effect):
             return False
-        was_note_in_release = {effect.doubt for effect in self.effects} == {Doubt.REDONE}
-        return self.point.is_supplementary or was_note_in_release
+        is_rare_place = point.effect.is_read or point.effect.is_first_of_batch or bool(point.refused_connection)
+        is_redone = {effect.doubt for effect in self.effects} == {Doubt.REDONE}
+        return is_rare_place or is_redone or point.fault in point.effect.extra_faults
 
     @property
     def is_undecided(self) -> bool:

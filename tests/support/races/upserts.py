@@ -44,7 +44,8 @@ def create_or_forget(write, job, delay, hold):
         write_order(write, job, "done", delay, hold)
 
 
-def serve(write, task, task_times, view_times, state, job):
+def serve(write, task, times, state, job):
+    task_times, view_times = times
     task.delay(write, job, *task_times)
     write_order(write, job, state, *view_times)
 
@@ -56,6 +57,6 @@ TIMES = {  # the delay and the hold of the task, and those of the view
 }
 for write in WRITES:
     for order, times in TIMES.items():
-        VIEWS[f"{write}-{order}"] = partial(serve, write, create, *times, "done")
-        VIEWS[f"{write}-{order}-late"] = partial(serve, write, create, *times, "queued")
-        VIEWS[f"{write}-{order}-forgotten"] = partial(serve, write, create_or_forget, *times, "queued")
+        VIEWS[f"{write}-{order}"] = partial(serve, write, create, times, "done")
+        VIEWS[f"{write}-{order}-late"] = partial(serve, write, create, times, "queued")
+        VIEWS[f"{write}-{order}-forgotten"] = partial(serve, write, create_or_forget, times, "queued")

@@ -97,7 +97,7 @@ def list_novelties(harm, harms):
             yield replace(harm, effects=(replace(effect, where="shop/new.py:1"),))
     for kind in LOSSES_AFTER_ERROR.keys() - {other.kind for other in harms} if harm.is_loss else ():
         yield replace(harm, finding=replace(harm.finding, diagnosis=LOSSES_AFTER_ERROR[kind]))
-    if harm.is_error:  # also if that error is a supplementary one
+    if harm.is_error:
         failed = replace(harm.trigger.effect, kind=EffectKind.SQL, target="new", is_read=True)
         yield replace(harm, trigger=replace(harm.trigger, effect=failed))
 

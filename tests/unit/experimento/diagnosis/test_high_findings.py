@@ -15,7 +15,7 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.model import Deployment, Expected, Fact
 from experimento.causes.trials import Trial
 from experimento.diagnosis import history
-from experimento.diagnosis.assembly import add_usual_effects, set_aside_unexamined
+from experimento.diagnosis.assembly import add_usual_effects
 from experimento.diagnosis.model import Acceptance, choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
@@ -203,22 +203,14 @@ def test_a_low_harm_hides_no_doubt_that_could_be_high(is_error):
     assert choose_exit_code(judge_errors([row], *rank_findings(diagnosis)[0].offers, is_high_only=True)) is Exit.MET
 
 
-def test_rows_that_serializable_hides_are_not_examined_unless_the_option_asks_for_a_result():
+def test_rows_that_serializable_hides_are_undecided_until_they_are_accepted():
     unread = EffectDifference(Deviation.UNSEEN, "work", EffectKind.SQL, "plans", "work.py:9", doubt=Doubt.ISOLATION)
-    too_large = replace(unread, doubt=Doubt.SIZE)
-    mail_tables = rank_findings(judge_errors([REPEATED_MAIL]))[0].offers
+    row = judge_differences(REPEATED_MAIL.point, [unread])
+    diagnosis = judge_errors([row])
 
-    def judge(differences, *tables, **more):
-        row = judge_differences(REPEATED_MAIL.point, differences)
-        return set_aside_unexamined(judge_errors([row], *tables, **more))
-
-    assert choose_exit_code(judge([unread], is_high_only=True)) is Exit.INCONCLUSIVE
-    assert choose_exit_code(judge([unread, too_large])) is Exit.INCONCLUSIVE
-    assert choose_exit_code(judge([unread, *REPEATED_MAIL.effects])) is Exit.NOT_MET
-    assert choose_exit_code(judge([unread, *REPEATED_MAIL.effects], *mail_tables)) is Exit.MET
-    assert choose_exit_code(set_aside_unexamined(judge_errors([replace(UNDECIDED, effects=(unread,))]))) is Exit.MET
-    assert choose_exit_code(judge([unread])) is Exit.MET
-    assert "The values that the repeat of work.py:9 leaves in `plans`" in render_in_english(judge([unread]))
+    assert choose_exit_code(diagnosis) is Exit.INCONCLUSIVE
+    assert "SERIALIZABLE" in render_in_english(diagnosis)
+    assert choose_exit_code(judge_errors([row], *rank_findings(diagnosis)[0].offers)) is Exit.MET
 
 
 def test_an_accepted_early_publication_covers_a_rollback_that_only_a_later_proof_tries():
@@ -420,18 +412,18 @@ def test_all_that_a_lock_without_an_expiry_stops_is_one_finding():
     assert "until someone deletes it" in render_in_english(diagnosis)
 
 
-@pytest.mark.parametrize(("is_altered", "high_code"), [(True, Exit.INCONCLUSIVE), (False, Exit.MET)])
-def test_failed_work_that_another_run_finishes_with_other_content_counts_only_with_the_option(is_altered, high_code):
+@pytest.mark.parametrize(("is_altered", "code"), [(True, Exit.INCONCLUSIVE), (False, Exit.MET)])
+def test_failed_work_that_another_run_finishes_with_other_content_is_undecided(is_altered, code):
     evidence, usual = make_trial([MAIL], [MAIL], Trial.TASK_ERROR, failure="OSError")
     altered = [EffectDifference(Deviation.ALTERED, "work", MAIL.kind, MAIL.target, MAIL.where)] if is_altered else []
     effects = [OwnedEffect(RELAY, call("publish", "work")), OwnedEffect("work", MAIL)]
     analysis = replace(analyze(evidence, ERROR_POLICY, usual), differences=altered, effects=effects)
     row = make_row(ERROR_POLICY.decide(analysis), evidence, usual)
 
-    assert choose_exit_code(judge_errors([replace(row, needs_result=True)], is_high_only=True)) is high_code
-    without_option = set_aside_unexamined(judge_errors([row]))
-    assert choose_exit_code(without_option) is Exit.MET
-    assert ("rehízo el trabajo con otros valores" in flatten(without_option)) is is_altered
+    diagnosis = judge_errors([replace(row, needs_result=True)])
+    assert choose_exit_code(diagnosis) is code
+    assert ("rehízo el trabajo con otros valores" in flatten(diagnosis)) is is_altered
+    assert choose_exit_code(judge_errors([row])) is Exit.MET  # as an earlier release stored it
 
 
 def test_a_finding_about_bookkeeping_offers_to_ignore_it():

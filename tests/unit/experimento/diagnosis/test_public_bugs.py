@@ -7,7 +7,6 @@ import pytest
 
 from experimento.causes.trials import Trial
 from experimento.diagnosis.acceptance import apply_acceptances
-from experimento.diagnosis.assembly import set_aside_unexamined
 from experimento.diagnosis.model import choose_exit_code
 from experimento.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
@@ -79,14 +78,14 @@ def test_undoing_a_fix_fails_although_all_that_remained_was_accepted(name, tmp_p
     assert choose_exit_code(undone) is Exit.NOT_MET
 
 
-@pytest.mark.parametrize(("is_high_only", "code"), [(True, Exit.NOT_MET), (False, Exit.MET)])
-def test_a_file_that_accepts_a_lost_task_fails_for_its_lock_only_with_the_option(is_high_only, code, tmp_path):
+@pytest.mark.parametrize("is_high_only", [True, False])
+def test_a_file_that_accepts_a_lost_task_still_fails_for_its_lock(is_high_only, tmp_path):
     buggy, _fixed = load_forms("ureport_poll_lock", tmp_path)
     report = judge(buggy)
     tables = accept_all(report, buggy.folder / "experiment.toml")
     older_tables = tuple(table for table in tables if table.kind != "delayed" and table.risk != "stale_lock")
     report = apply_acceptances(replace(report, acceptances=older_tables, is_high_only=is_high_only))
-    assert choose_exit_code(set_aside_unexamined(report)) is code
+    assert choose_exit_code(report) is Exit.NOT_MET
 
 
 def test_a_handler_that_records_a_dead_pool_process_is_told_what_it_misses(tmp_path):
