@@ -216,7 +216,7 @@ class DiagnosisReport:
 
     @property
     def has_proved_nothing(self) -> bool:
-        """Whether the task that it was to prove had nothing to do, or could not be prepared or published."""
+        """Whether its proof could not begin, or the task that it was to prove had nothing to do."""
         return self.has_note("no_work", "not_begun")
 
     @property

@@ -9,7 +9,7 @@ from experimento.causes.model import Fact
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Evidence
 from experimento.proof.model.points import BASELINE, CrashPoint, EffectDifference
-from experimento.proof.model.row import CrashRow
+from experimento.proof.model.row import CrashOutcome, CrashRow
 from experimento.proof.observe.damage import DamagedRequest
 from experimento.proof.under_load import Proof
 
@@ -58,6 +58,17 @@ class ProofResults:
     brief_tasks: tuple[str, ...] = ()  # those that would get omitted trials if they were in `long_tasks`
     damaged_requests: tuple[DamagedRequest, ...] = ()
     scheduled_tasks: Mapping[str, str] = field(default_factory=dict)  # as `PostponedTasks.scheduled`
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether it has planned a trial, or seen a normal request come to harm."""
+        return bool(self.points) or any(row.diagnoses for row in self.rows)
+
+    @property
+    def lacks_accepted_request(self) -> bool:
+        """Whether it ended because the application did not take its first request, as when the web server is down."""
+        was_turned_away = any(row.outcome is CrashOutcome.UNKNOWN and not row.request for row in self.rows)
+        return was_turned_away and not self.has_begun
 
     def add_note_once(self, note: Fact) -> None:
         if note not in self.notes:

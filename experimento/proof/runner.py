@@ -91,8 +91,11 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
                 results.add_note_once(Fact("damaged_effects"))
         except (SuiteError, OSError) as exc:
             results.add_note_once(Fact.of("proof_aborted", why=str(exc)))  # restoring may have added this note
-            if system.tables.put.needs_work and not results.points:
+            if not results.has_begun:
                 results.notes.append(Fact("not_begun"))
+            return
+        if results.lacks_accepted_request:
+            results.notes.append(Fact("not_begun"))
             return
         if request.with_crashes and (request.is_explicit or not has_table) and not in_worker:
             runner = under_load.LoadRunner(system, settings, history_folder, folder)

@@ -1,9 +1,13 @@
 """What a proof makes of refusals, of requests that fail by themselves, and of stray files."""
 
+import re
+
 import pytest
 
 from experimento.exits import Exit
+from tests.support.crashed import crashed_app
 from tests.support.manual_shop import manual_shop, write_task
+from tests.support.waiting import free_port
 
 AWARD = "Award.objects.get_or_create(order=order)"
 CONFIRM = "Order.objects.filter(pk=pk).update(is_confirmed=True)"
@@ -168,4 +172,19 @@ def test_a_proof_says_that_the_application_is_not_running(shop):
     shop.close()
     done, report = shop.prove()
     assert "la aplicación no está en marcha" in " ".join(done.stdout.split())
+    assert (done.returncode, report.has_proved_nothing) == (Exit.INCONCLUSIVE, True)
     assert report.proofs == ()
+
+
+def test_a_proof_whose_web_server_is_down_has_proved_nothing(tmp_path):
+    with crashed_app(tmp_path) as app:
+        app.start_redis()
+        app.deploy(witness="")  # with Celery's defaults, which are risks
+        file = tmp_path / "experiment.toml"
+        put = f'[put]\nurl = "http://127.0.0.1:{free_port()}/"\n[request]\nid.json = "/id"\n[[process]]'
+        file.write_text(re.sub(r"(?s)\[put].*?\[\[process]]", put, file.read_text()))
+        done, report = app.prove()
+    assert report.risks
+    assert done.returncode == Exit.INCONCLUSIVE
+    assert "Nada probado: la prueba no pudo empezar" in done.stdout
+    assert "nadie escucha" in " ".join(done.stdout.split())
