@@ -11,7 +11,6 @@ from comun import files
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.inputs.quantities import spelled
-from experimento.account.outcomes import Outcome, load_counts
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.trials import Trial
@@ -22,6 +21,7 @@ from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
 from experimento.judgement.masking import NOTHING
+from experimento.judgement.unmeasured import get_measured_count
 from experimento.processes.find import check_single_broker, is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.inject.crasher import LoadSetup, WorkerTable
@@ -45,7 +45,7 @@ class Proof:
     fault: str  # its name, as `faults run` takes it
     error: str = ""  # why it could not be injected
     report: str = ""  # the run's report, relative to the diagnosis folder
-    counts: Mapping[str, int] = field(default_factory=dict)  # the number of requests for each key in COUNTS
+    counts: Mapping[str, int] = field(default_factory=dict)  # the requests for each key in COUNTS that was measured
     is_partial: bool = False  # a source of evidence was incomplete
     diagnoses: tuple[Mapping[str, Any], ...] = ()  # the findings, in their stored form
     refused: int = 0  # the requests that the application answered and did not accept
@@ -182,22 +182,21 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
     accounting = played.result.summary["accounting"]
     requests = played.result.summary["requests"]
     run_folder = files.read_path(folder / played.fault.name / "folder")
-    outcomes = load_counts(accounting)
-    duplicates = accounting["duplicated"]["count"] or 0
+    duplicates = get_measured_count(accounting, "duplicated")
     counts = {
         "accepted": accounting["accepted"],
-        "done": outcomes[Outcome.DONE] - duplicates,
-        "failed": outcomes[Outcome.FAILED],
-        "lost": outcomes[Outcome.LOST],
+        "done": accounting["available"] - (duplicates or 0),
+        "failed": accounting["unanswered"],
+        "lost": None if get_measured_count(accounting, "lost") is None else accounting["lost_checks"],
         "duplicated": duplicates,
-        "pending": outcomes[Outcome.UNDER_WAY],
+        "pending": accounting["in_flight"],
         "unknown": accounting["unknown"],
     }
     return Proof(
         trial,
         played.fault.name,
         report=(run_folder / "report.html").relative_to(folder).as_posix(),
-        counts=counts,
+        counts={name: number for name, number in counts.items() if number is not None},
         refused=requests["refused"],
         refusal=str(requests["reasons"][0]["reason"]) if requests["reasons"] else "",
         is_partial=accounting["partial"],

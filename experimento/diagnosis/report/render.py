@@ -70,6 +70,7 @@ from experimento.output.document import (
 from experimento.proof.model.points import BASELINE
 from experimento.proof.model.row import CrashOutcome
 from experimento.proof.under_load import COUNTS
+from experimento.proof.wording import ABSENT
 from experimento.reports import page
 from experimento.supervision import windows
 
@@ -363,7 +364,7 @@ def _build_faults_under_load(report: DiagnosisReport) -> Section:
     rows: list[list[Text]] = []
     for proof in completed_proofs:
         fault = Styled(Untrusted(proof.fault), link=page.link_to(proof.report))
-        requests = [count(proof.counts.get(outcome, 0)) for outcome in columns]
+        requests = [count(proof.counts[outcome]) if outcome in proof.counts else ABSENT for outcome in columns]
         rows.append([fault, *requests])
     titles = [_(COLUMNS[outcome]) for outcome in columns]
     table = Table((_("Fallo"), *titles), rows)
