@@ -1,7 +1,7 @@
 """Judge a stored proof again, with the `[[accept]]` tables and the `ignore_effects` of today's experiment file."""
 
-import json
 import re
+import tomllib
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
@@ -262,5 +262,5 @@ def _is_about_ignored_effect(note: Fact, ignored: Sequence[str]) -> bool:
     """Return whether a note asks for an entry of `ignore_effects` that the file now has."""
     if note.code != "late_web":
         return False
-    kind, _blank, target = json.loads(str(note.values["effect"])).partition(" ")
+    kind, _blank, target = tomllib.loads(f"effect = {note.values['effect']}")["effect"].partition(" ")
     return is_ignored(EffectKind(kind), target, ignored)

@@ -1,6 +1,5 @@
 """Choose the trials that a proof was asked for, and note what they leave unexamined."""
 
-import json
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
@@ -18,6 +17,7 @@ from experimento.proof.judge.occasion import can_be_high
 from experimento.proof.model.points import CrashPoint, name_effect
 from experimento.proof.observe.follower import CrashPlan, Follower
 from experimento.proof.results import ProofRequest, ProofResults
+from experimento.system.file.scaffold import format_toml_value
 from experimento.system.reading import System
 
 
@@ -151,7 +151,7 @@ def list_service_names(system: System) -> list[str]:
 def _describe_late_effect(effect: Effect) -> Fact:
     """Return the note on a late effect of the web server. `ignore_effects` accepts only a kind that the agent sees."""
     code = "late_web" if effect.kind.is_seen else "late_unseen"
-    ignore_entry = json.dumps(name_effect(effect.kind, effect.target), ensure_ascii=False)
+    ignore_entry = format_toml_value(name_effect(effect.kind, effect.target))
     return Fact.of(code, where=effect.where, effect=ignore_entry)
 
 

@@ -1,6 +1,5 @@
 """A crash or an injected error, and its outcome, in words, for the proof's progress and for its reports."""
 
-import json
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -33,6 +32,7 @@ from experimento.proof.model.row import (
     SecondRun,
     StaleLock,
 )
+from experimento.system.file.scaffold import format_toml_value
 
 ABSENT = "—"
 _MAX_NAMED = 3  # the most effects, files or tasks that a progress line names
@@ -407,7 +407,7 @@ def suggest_ignoring(entries: Sequence[str]) -> str:
     """Offer the line of `[app]` that would leave some likely bookkeeping out of the proof."""
     return _(
         "Estos efectos parecen registros auxiliares. Si no importan, añádalos a `[app]`: `ignore_effects = {entries}`",
-        entries=json.dumps([clean(entry, 200) for entry in entries], ensure_ascii=False),
+        entries=format_toml_value([clean(entry, 200) for entry in entries]),
     )
 
 

@@ -1,7 +1,6 @@
 """List what a proof measured or guessed, with the entries of `[app]` that would settle it."""
 
-import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import EffectKind
@@ -16,6 +15,7 @@ from experimento.proof.model.declarations import LONG_RUN
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import list_effects
+from experimento.system.file.scaffold import format_toml_value
 
 MEASURED = "measured_tasks"
 _SENTENCES = {
@@ -50,7 +50,7 @@ def _list_durations(usual: UsualRequest) -> Iterator[Fact]:
     for key, is_long in (("long_tasks", True), ("brief_tasks", False)):
         names = {task for task in (*tasks, *declared) if is_long_task(task, usual) is is_long}
         if names.difference(declared):
-            yield Fact.of(MEASURED, entry=f"{key} = {_spell(sorted(names))}")
+            yield Fact.of(MEASURED, entry=f"{key} = {format_toml_value(sorted(names))}")
     brief_tasks = sorted(task for task in tasks if not is_long_task(task, usual))
     if slow_tasks := [task for task in brief_tasks if measure_task(task, usual) >= LONG_RUN]:
         yield Fact.of("ran_long", tasks=format_task_names(slow_tasks))
@@ -66,7 +66,7 @@ def _list_guesses(usual: UsualRequest) -> Iterator[Fact]:
     for name, effect in {name_effect(effect.kind, effect.target): effect for effect in usual.list_effects()}.items():
         if usual.declared.find_treatment(effect.kind, effect.target):
             continue
-        key = f"treat_as.{_spell(name)}"
+        key = f"treat_as.{format_toml_value(name)}"
         if name in usual.payments:
             yield Fact.of("guessed_payment", entry=f'{key} = "work"')
         elif name in usual.bookkeeping:
@@ -80,8 +80,4 @@ def _list_column_guesses(usual: UsualRequest) -> Iterator[Fact]:
     for (table, column), value in usual.collect_column_values().items():
         if NULL in value and any(usual.declared.guess_column(guess, table, column) for guess in _COLUMN_GUESSES):
             name = name_effect(EffectKind.SQL, f"{table}.{column}")
-            yield Fact.of("guessed_column", entry=f'treat_as.{_spell(name)} = "work"')
-
-
-def _spell(value: Iterable[str]) -> str:
-    return json.dumps(value, ensure_ascii=False)
+            yield Fact.of("guessed_column", entry=f'treat_as.{format_toml_value(name)} = "work"')

@@ -23,6 +23,7 @@ from experimento.proof.model.mechanism import Mechanism
 from experimento.proof.model.points import Doubt, name_effect
 from experimento.proof.model.severity import Severity
 from experimento.proof.wording import describe_difference, describe_effect
+from experimento.system.file.scaffold import format_toml_value
 
 _SCREEN_COLUMNS = 80
 _CLOSING_ROWS = 15  # of a screen's 24. The title, "Next step", the page's path and the prompt take the others
@@ -156,7 +157,7 @@ def _describe_change(report: DiagnosisReport, finding: RankedFinding) -> str:
         return _("{remedy}: vea «Qué cambiar».", remedy=remedy)
     remedy = respell_settings(shorten_remedy(choose_remedy(finding)), report.names)
     if writes := _list_set_aside_writes(finding):
-        entries = ", ".join(f'`treat_as."{write}" = "work"`' for write in writes)
+        entries = ", ".join(f'`treat_as.{format_toml_value(write)} = "work"`' for write in writes)
         return _("Si eso es su trabajo, ponga en `[app]` {entries}. Si no: {remedy}.", entries=entries, remedy=remedy)
     place = locate_fix(report, finding)
     return f"{place}: {remedy}." if place else f"{remedy}."
