@@ -187,7 +187,7 @@ def test_errors_alone_leave_the_risks_of_the_settings_predicted():
 def assert_names_no_crash(diagnosis):
     page = render.render_page(diagnosis, None)
     for text in (flatten(diagnosis), text_of(diagnosis), page, render_junit(diagnosis)):
-        assert "caída" not in text.lower()
+        assert "caída" not in text.lower().replace("no se probaron: caídas", "")
         assert "matado" not in text
 
 

@@ -249,12 +249,12 @@ def test_the_next_step_keeps_the_folder_of_a_file_below_the_working_directory(tm
 def test_a_pass_says_that_an_effect_could_not_be_made_to_fail():
     unexamined = (Fact.of("uninjectable", lines="`work.py:3`"),)
     diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=unexamined)
-    assert "No high finding; an effect could not be made to fail" in render_in_english(diagnosis)
+    assert "not tried: crashes, overlaps; an effect could not be made to fail" in render_in_english(diagnosis)
 
 
 def test_a_pass_says_that_every_overlap_was_left_out():
     diagnosis = replace(judge_errors([RECOVERED], is_high_only=True), unexamined=(Fact("low_overlaps"),))
-    assert "No high finding; no overlap was tried" in render_in_english(diagnosis)
+    assert "No high finding; tried: errors; not tried: crashes, overlaps" in render_in_english(diagnosis)
 
 
 def test_a_story_calls_a_deletion_by_its_name():
@@ -723,7 +723,7 @@ def test_an_effect_that_has_vanished_is_named_instead_of_being_called_fixed():
 
 def test_the_headline_says_if_errors_or_the_whole_proof_were_left_out():
     diagnosis = replace(judge_errors([], is_high_only=True), with_errors=False)
-    assert "No high finding; errors were not tried" in render_in_english(diagnosis)
+    assert "No high finding; not tried: crashes, errors" in render_in_english(diagnosis)
     assert "only the settings" in render_in_english(replace(diagnosis, is_proved=False))
 
 

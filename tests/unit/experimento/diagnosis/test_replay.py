@@ -178,3 +178,19 @@ def test_the_evidence_is_private_and_leaves_messages_and_paths_to_the_diagnosis(
     assert "garcia" not in file.read_text()
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
     assert read_proof(recording.folder, report).trials == [replace(trial, file_paths={"site": ""})]
+
+
+@pytest.mark.parametrize(("name", "note"), [("one_key", "fixed_key"), ("idle", "idle_tasks")])
+def test_a_request_that_never_does_its_work_is_missing_evidence_at_any_severity(tmp_path, name, note):
+    recording = load_recording(f"variants/{name}", tmp_path)
+    report = recording._replace(report=replace(recording.report, is_high_only=False)).replay()
+    assert report.has_note(note)
+
+
+def test_an_undecided_hang_up_counts_now_and_stays_unexamined_in_the_stored_report(tmp_path):
+    recording = load_recording("variants/patch", tmp_path)
+    stored, replayed = (
+        [row for row in report.error_rows if row.point.fault_code == "hang_up"]
+        for report in (recording.report, recording.replay())
+    )
+    assert [row.is_undecided for row in (*stored, *replayed)] == [False, True]

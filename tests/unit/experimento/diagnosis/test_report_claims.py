@@ -172,7 +172,7 @@ def test_what_a_tick_or_a_sweeper_did_is_not_put_down_to_a_retry(tmp_path):
 def test_both_headlines_count_the_same_accepted_outcomes():
     tables = tuple(Acceptance("work", "effect_twice", "ok", (effect,), count=1) for effect in ("mail", "sql orders"))
     diagnosis = replace(judge_errors([RECOVERED]), acceptances=tables)
-    assert "except 1 accepted outcome " in render_in_english(diagnosis)
+    assert "except 1 accepted outcome; " in render_in_english(diagnosis)
     assert "; 1 accepted outcome " in render_in_english(replace(diagnosis, is_high_only=True))
 
 

@@ -117,7 +117,8 @@ def test_the_page_is_headed_by_the_worst_defect_and_not_by_counts():
     diagnosis = judge_errors([DOUBT, RETRIED_CHARGE], risks=(EARLY,), **options)
     assert read_page_headline(diagnosis) == DEFECT.replace("`", "")
     assert "7 rare faults were left out" in render.render_page(diagnosis, None)
-    assert read_page_headline(judge_errors([RECOVERED], **options)) == "No high finding"
+    all_clear = "No high finding; tried: errors; not tried: crashes, overlaps"
+    assert read_page_headline(judge_errors([RECOVERED], **options)) == all_clear
 
 
 def test_an_all_clear_has_one_line_of_limits_and_the_page_has_the_rest():
