@@ -124,10 +124,8 @@ class Draft:
         paths = applications.choose_journals([*own, *peers], foreign, folders)
         journals = self._report_journals(paths, foreign)
         app = self._find_broker(workers, [*_find_local(workers).values(), *self.server], broker, options)
-        app |= {"journals": journals[0] if len(journals) == 1 else journals, "errors": True, "lost_work": "high"}
+        app |= {"journals": journals[0] if len(journals) == 1 else journals}
         comments = {
-            "errors": _("«diagnose --prove» también hace fallar cada efecto, salvo con --no-errors."),
-            "lost_work": _('Si sus alertas bastan para una tarea que falla sin reintentar, ponga "note".'),
             "long_tasks": _("Medidas una vez. Ponga en long_tasks las que tarden 1 s o más en producción."),
         }
         self.lines += toml_text.format_table("[app]", app | _classify_tasks(trace), comments)

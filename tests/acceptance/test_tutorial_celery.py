@@ -40,7 +40,6 @@ def start_and_diagnose(page: Page) -> Output:
     assert init.has("store.charge → store.ship → store.tell")
     assert not init.has("CELERY_ACCOUNTING_PAUSES")  # the shop already has it
     assert str(page.project.folder / "shop") not in page.project.read("shop/experiment.toml")
-    assert "errors = true" in page.project.read("shop/experiment.toml")
     page.run(" check ").keep(("^(El archivo funciona|The file works)", " diagnose "))
     settle_durations(page)
     diagnosis = page.run(" diagnose ", Exit.NOT_MET).keep(HEADLINE)
@@ -53,7 +52,6 @@ def settle_durations(page: Page) -> None:
     file = page.directory / "shop" / "experiment.toml"
     app = tomllib.loads(file.read_text())["app"]
     lists = page.block("brief_tasks")
-    assert app["lost_work"] == "high"
     assert sorted(app["long_tasks"] + app["brief_tasks"]) == tomllib.loads(lists)["brief_tasks"]
     file.write_text(re.sub(r"(?m)^long_tasks = .*\nbrief_tasks = .*\n", lists, file.read_text()))
 

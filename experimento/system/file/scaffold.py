@@ -162,7 +162,7 @@ def _iter_worker_lines(app: list[str], workers: Sequence[RunningWorker]) -> Iter
     journals = next((worker.journals for worker in workers if worker.journals), "")
     yield ""
     if journals:
-        yield from ("[app]", *app, f"journals = {format_toml_value(journals)}", "errors = true", 'lost_work = "high"')
+        yield from ("[app]", *app, f"journals = {format_toml_value(journals)}")
         if not any(worker.names_ids for worker in workers):
             yield _("# Si el id de la respuesta es el primer argumento de la primera tarea, todos sus procesos llevan")
             yield "# CELERY_ACCOUNTING_ID=0"
