@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any, NamedTuple, get_args
+from typing import NamedTuple, get_args
 
 from experimento.account.evidence import BrokerDetails, Doubt, QueueWait
 from experimento.journal.gaps import Gap
@@ -181,8 +181,3 @@ def store_counts(outcomes: Counter[Outcome]) -> dict[str, int]:
     for outcome, requests in outcomes.items():
         counts[_COUNTERS.get(outcome, "available")] += requests
     return counts
-
-
-def load_counts(counts: Mapping[str, Any]) -> Counter[Outcome]:
-    """Reverse `store_counts`. Requests that were done, but ran or had their effect twice, count as DONE."""
-    return Counter({outcome: counts[counter] or 0 for outcome, counter in _COUNTERS.items()})
