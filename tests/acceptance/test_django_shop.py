@@ -151,7 +151,7 @@ def test_a_task_that_is_published_under_atomic_requests_is_named_and_both_remedi
     assert shop.mails[shop.order()] == 0
     shop.init()
     assert "Causas posibles: tarea publicada antes del commit" in " ".join(shop.run("account").stdout.split())
-    done, report = shop.app.prove("--no-errors")
+    done, report = shop.app.prove()
     (verdict,) = find_verdicts(report)
     assert (done.returncode, verdict.state) == (Exit.NOT_MET, RiskState.DEMONSTRATED), done.stdout
     lines = {"where": shop.find_line(DELAY), "written": shop.find_line("Order.objects.create")}
@@ -181,10 +181,10 @@ def accept_as_printed(shop, output):
 def test_a_repeated_mail_passes_once_the_printed_tables_are_pasted(shop):
     shop.deploy("task.delay_on_commit(order.pk)", LATE | SOUND)
     shop.init()
-    done, _report = shop.app.prove("--no-errors")
+    done, _report = shop.app.prove()
     assert (done.returncode, max(shop.mails.values())) == (Exit.NOT_MET, 2), done.stdout
     assert accept_as_printed(shop, done.stdout) == {("shop.confirm", "effect_twice"), ("web", "lost")}
-    done, report = shop.app.prove("--no-errors")
+    done, report = shop.app.prove()
     assert (done.returncode, "salvo 2 resultados aceptados" in done.stdout) == (Exit.MET, True), done.stdout
     assert {row.outcome for row in report.crashes if row.accepted} == {"effect_twice", "lost"}
 
@@ -197,8 +197,8 @@ def test_a_task_may_run_at_most_once(shop):
     shop.accept('[[accept]]\ntask = "shop.confirm"\noutcome = "lost"\nreason = "never twice"')
     done = shop.run("diagnose")
     assert (done.returncode, "acks_late = True" in done.stdout) == (Exit.MET, False), done.stdout
-    done, _report = shop.app.prove("--no-errors")
+    done, _report = shop.app.prove()
     assert (done.returncode, "en `effects` falta" in done.stdout) == (Exit.NOT_MET, True), done.stdout
     assert shop.run("accept", "--all", "--reason", "never twice").returncode == Exit.MET
-    done, _report = shop.app.prove("--no-errors")
+    done, _report = shop.app.prove()
     assert (done.returncode, max(shop.mails.values())) == (Exit.MET, 1), done.stdout

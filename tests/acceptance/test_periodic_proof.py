@@ -80,7 +80,7 @@ def test_a_task_is_proved_by_its_name_and_the_next_tick_repeats_its_mail(tmp_pat
 def test_only_what_the_next_tick_leaves_or_repeats_is_harm(tmp_path, task, options, pool, causes):
     with reminders(tmp_path, pool) as (app, mails):
         write_file(app, task, *options)
-        done, report = app.prove()
+        done, report = app.diagnose("--prove")
         assert list_causes(report) == causes, done.stdout
         assert not report.notes
         assert not any(row.is_undecided for row in report.crashes), done.stdout
@@ -108,7 +108,7 @@ def test_the_remedy_for_a_periodic_mail_allows_for_its_claim_and_its_next_tick(t
 def test_the_mails_of_a_row_that_an_earlier_fault_left_are_not_blamed_on_later_ones(tmp_path):
     with reminders(tmp_path) as (app, _mails):
         write_file(app, "send_for_ever")
-        done, report = app.prove()
+        done, report = app.diagnose("--prove")
     assert "cada tic retoma el trabajo" in done.stdout
     assert not any(row.findings for row in report.crashes if row.point.trial == "broker_kill"), done.stdout
 
@@ -117,7 +117,7 @@ def test_the_mails_of_a_row_that_an_earlier_fault_left_are_not_blamed_on_later_o
 def test_a_rows_stale_lock_stays_a_finding_although_it_hinders_a_second_try(tmp_path):
     with reminders(tmp_path) as (app, _mails):
         write_file(app, "fan_out_under_locks")
-        done, report = app.prove()
+        done, report = app.diagnose("--prove")
     assert "stale_lock" in list_causes(report), done.stdout
 
 
@@ -125,7 +125,7 @@ def test_a_rows_stale_lock_stays_a_finding_although_it_hinders_a_second_try(tmp_
 def test_a_lock_that_never_expires_ends_the_proof(tmp_path):
     with reminders(tmp_path) as (app, _mails):
         write_file(app, "mark_under_lock", "--args", "[0]")
-        _done, report = app.prove()
+        _done, report = app.diagnose("--prove")
     assert {"stale_lock", "breaks_later_requests"} <= list_causes(report)
 
 
@@ -133,14 +133,14 @@ def test_a_lock_that_never_expires_ends_the_proof(tmp_path):
 def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_path):
     with reminders(tmp_path) as (app, _mails):
         write_file(app, "mark_under_lock", "--prepare", "true")
-        done, report = app.prove()
+        done, report = app.diagnose("--prove")
         assert (done.returncode, report.lacks_work) == (Exit.INCONCLUSIVE, True)
 
         write_file(app, "remind")
-        assert "TypeError" in app.prove()[0].stdout
+        assert "TypeError" in app.diagnose("--prove")[0].stdout
 
         write_file(app, "mark_quietly", "--prepare", "echo no such table >&2; false")
-        done, _report = app.prove()
+        done, _report = app.diagnose("--prove")
         assert done.returncode == Exit.INCONCLUSIVE
         assert "no such table" in done.stdout
         assert len(done.stdout.splitlines()) < 20, done.stdout
@@ -151,7 +151,7 @@ def test_a_proof_stops_if_its_task_has_no_work_or_cannot_be_ticked_alone(tmp_pat
             "app.conf.beat_schedule = {'often': {'task': 'reminders.mark_quietly', 'schedule': 1}}"
         )
         app.run(f"exec {sys.executable} -m celery -A often beat")
-        assert "beat u otro proceso" in app.prove()[0].stdout
+        assert "beat u otro proceso" in app.diagnose("--prove")[0].stdout
 
 
 @pytest.mark.parametrize(
