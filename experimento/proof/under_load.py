@@ -21,7 +21,6 @@ from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
 from experimento.judgement.masking import NOTHING
-from experimento.judgement.unmeasured import get_measured_count
 from experimento.processes.find import check_single_broker, is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.proof.inject.crasher import LoadSetup, WorkerTable
@@ -182,12 +181,12 @@ def summarize_proof(trial: Trial, played: FaultRun, folder: Path) -> Proof:
     accounting = played.result.summary["accounting"]
     requests = played.result.summary["requests"]
     run_folder = files.read_path(folder / played.fault.name / "folder")
-    duplicates = get_measured_count(accounting, "duplicated")
+    duplicates = accounting["duplicated"]["count"]
     counts = {
         "accepted": accounting["accepted"],
         "done": accounting["available"] - (duplicates or 0),
         "failed": accounting["unanswered"],
-        "lost": None if get_measured_count(accounting, "lost") is None else accounting["lost_checks"],
+        "lost": None if accounting["lost"]["count"] is None else accounting["lost_checks"],
         "duplicated": duplicates,
         "pending": accounting["in_flight"],
         "unknown": accounting["unknown"],
