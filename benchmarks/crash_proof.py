@@ -4,7 +4,7 @@
 
 `--checkout` times the command of another version, on its own copy of the example. `--rows` first fills the example's
 table. `--saves` makes its first task save that many rows in a loop, each with its own commit. `--errors` and
-`--overlaps` time those instead of the crashes. Further options go to `diagnose`, such as `-- --severity high`.
+`--overlaps` time those instead of the crashes. Further options go to `diagnose`, such as `-- --errors --severity high`.
 Set `CELERY_ACCOUNTING_PAUSES=1` to start the example as the tutorial does.
 """
 
@@ -128,6 +128,7 @@ def main() -> None:
         parser.add_argument(option, dest="faults", action="append_const", const=option)
     parser.add_argument("more", nargs="*", metavar="OPTION")
     options = parser.parse_args()
+    faults = options.faults or ["--prove", "--no-errors"]
     checkout = options.checkout.resolve()
     port = find_free_port()
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
@@ -146,7 +147,7 @@ def main() -> None:
         argv = [str(find_binary()), "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "yes"]
         with subprocess.Popen(argv, cwd=name, stdout=subprocess.DEVNULL) as redis:
             try:
-                measure(checkout, folder, options.rows, [*(options.faults or ["--prove", "--no-errors"]), *options.more])
+                measure(checkout, folder, options.rows, [*faults, *options.more])
             finally:
                 redis.terminate()
 
