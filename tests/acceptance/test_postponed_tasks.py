@@ -95,7 +95,7 @@ def test_the_view_is_tried_although_its_only_task_is_months_away(shop):
     assert "Esperando" not in written.stdout + written.stderr
     file.write_text(file.read_text() + 'deadline = "5s"\n')  # for the wait for a possible outbox
 
-    done, report = shop.prove()
+    done, report = shop.diagnose("--prove")
     states = {verdict.diagnosis: verdict.state for verdict in judge_risks(report) if verdict.counts}
     assert states[Diagnosis.ETA_BEYOND_TIMEOUT] is RiskState.PREDICTED, done.stdout + done.stderr
     assert states[Diagnosis.ERROR_HALF_DONE] is RiskState.DEMONSTRATED

@@ -127,13 +127,14 @@ def test_the_first_note_names_the_error_that_is_not_retried(jobs):
     assert "not `requests.exceptions.ConnectionError`" in jobs.text.split("Note ·")[1]
 
 
-def test_a_failing_read_leaves_a_job_busy_and_a_released_table_covers_that(jobs):
+def test_a_failing_read_leaves_a_job_busy_and_a_table_for_other_errors_does_not_cover_that(jobs):
     assert jobs.prove("fetch") == Exit.NOT_MET
 
     row = jobs.find_row("http", "refused")
     assert row.error.outcome == "half_done"
     assert "The task ends with `requests.exceptions.ConnectionError`" in jobs.text
-    assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["sql jobs"]) == Exit.MET
+    assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["sql jobs"]) == Exit.NOT_MET
+    assert jobs.accept(outcome="lost", effects=["sql jobs"], errors=["http"]) == Exit.MET
 
 
 @recorded("encode")
@@ -145,10 +146,11 @@ def test_a_failing_child_whose_job_is_marked_failed_is_a_note(jobs):
         assert (row.error.outcome, row.error.exception_name, jobs.read_state(row)) == ("recorded", exception, "failed")
 
 
-def test_a_new_kind_of_trial_that_stays_undecided_is_only_listed(jobs):
-    assert jobs.prove("run_unchecked") == Exit.MET
+def test_an_ignored_exit_code_is_undecided_until_it_is_accepted(jobs):
+    assert jobs.prove("run_unchecked") == Exit.INCONCLUSIVE
 
-    assert "child process true" in jobs.text.partition("Not examined")[2]
+    assert "unseen child process true" in jobs.text
+    assert jobs.accept(kind="undecided", effects=["process true"], errors=["process true"]) == Exit.MET
 
 
 @pytest.mark.parametrize(

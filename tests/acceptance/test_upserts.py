@@ -26,14 +26,15 @@ VIEWS = [  # each with its option, and whether some trial leaves the order unfin
 def races(tmp_path_factory):
     with deploy_races(tmp_path_factory.mktemp("upserts"), [f"\nimport {MODULE}\n"]) as races:
         races.views_module = MODULE
+        races.allow_kills()
         yield races
 
 
 @pytest.mark.parametrize(("view", "option", "is_harmful"), VIEWS)
 def test_a_write_is_missing_only_if_its_row_ends_otherwise(races, view, option, is_harmful):
-    races.diagnose_view(view, option)
+    races.diagnose_view(view, option, "--task", "create_or_forget" if "forgotten" in view else "create")
 
-    rows = [row for row in races.report.crashes if row.was_made and row.is_compared and not row.point.trial.hits_web]
+    rows = [row for row in races.report.crashes if row.was_made and row.is_compared]
     reported = {row.point: has_missing(row.effects) for row in rows}
     assert reported == {row.point: races.read_state(row.request) != "done" for row in rows}, races.output
     assert rows

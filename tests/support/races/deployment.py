@@ -64,11 +64,11 @@ url = "http://127.0.0.1:{port}/{view}"
 [request]
 id = {{ json = "/id" }}
 [[process]]
-name = "worker"
-pid_file = "worker.pid"
-[[process]]
 name = "web"
 pid_file = "web.pid"
+[[process]]
+name = "worker"
+pid_file = "worker.pid"
 """
 VIEW_TASKS = "\nimport tests.support.races.views\n"  # the source that gives a worker the views' tasks
 
@@ -135,7 +135,8 @@ class Races(CrashedApp):
             server = f"-m flask --app {self.views_module}:web run --port {self._web_port} >>web.log 2>&1"
             self.run(f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(server, 'web.pid')}")
             wait_until(lambda: is_listening(self._web_port), 60)
-        return self._diagnose_file(_VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view), options)
+        text = _VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view)
+        return self._diagnose_file(text + self._kill_keys, options)
 
     def _diagnose_file(self, text, options):
         (self.folder / "experiment.toml").write_text(text)
