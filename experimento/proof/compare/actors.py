@@ -38,6 +38,7 @@ class WebProfile(NamedTuple):
 
     counts: Counter[str]
     early_sites: Sequence[str]  # those that precede the response equally often in every request, in order
+    task_tables: Collection[str] = ()  # those to which the request's tasks add rows
 
 
 class Actors:
@@ -58,6 +59,7 @@ class Actors:
             self._follow_marks()
         else:
             self._tell_clients_apart()
+            self._add_early_inserts()
 
     def presume_namesakes(self, names: Collection[str]) -> None:
         """Count as the request's the new tasks with these names, if a relay may have published them for it.
@@ -136,6 +138,18 @@ class Actors:
             self._web_parties[position] = Party.CLIENT if is_surplus and has_other_request else Party.OWN
             if operation.has_ended:
                 counts.update(sites)
+
+    def _add_early_inserts(self) -> None:
+        """Count as the view's an unusual insert before its response, in a table to which its tasks usually add.
+
+        A view's `get_or_create` leaves no record in a request whose task came first.
+        """
+        operations = self._observation.operations
+        servers = {operations[position].process for position, party in self._web_parties.items() if party is Party.OWN}
+        for position, operation in enumerate(operations[: self._observation.operations_before_response]):
+            tables = {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
+            if not operation.task and operation.process in servers and not tables.isdisjoint(self._web.task_tables):
+                self._web_parties.setdefault(position, Party.OWN)
 
     def _find_party(self, task: str) -> Party:
         if task in self._own_tasks:

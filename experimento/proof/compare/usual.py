@@ -241,7 +241,8 @@ class UsualRequest:
             return all(counts[site] == highest_counts[site] for counts in early_counts)
 
         early_sites = [site for site in dict.fromkeys(self.last.early_sites) if is_always_early(site)]
-        return WebProfile(highest_counts, early_sites)
+        task_changes = list_row_changes(effect for owner, effect in self.last.recording.effects if owner != WEB)
+        return WebProfile(highest_counts, early_sites, {row.table for row in task_changes if row.before is None})
 
     @cached_property
     def bookkeeping(self) -> list[str]:
