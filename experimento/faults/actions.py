@@ -72,7 +72,7 @@ _locks = StepLocks()
 _states: list[ExperimentState] = []  # the current one, if any
 
 
-def steady(configuration: Configuration = None, judge: bool = True) -> bool:
+def steady(configuration: Configuration = None, judge: bool = True, fault: str = "") -> bool:
     """Wait up to QUIET seconds for the steady state, and return whether it was reached.
 
     For the suite: every process is ready, a check is answered and nothing is in flight. For another system: every
@@ -81,6 +81,7 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
 
     Before the method, this raises SuiteError instead of returning False, which Chaos Toolkit would report as
     "completed". With `judge`, for documents without a `verdict` probe, the verdict must also be "met".
+    `fault` names one that will be injected once, and whose signs are watched from before its load.
     """
     state = _get_state(configuration)
     if judge and state.failure:
@@ -101,6 +102,8 @@ def steady(configuration: Configuration = None, judge: bool = True) -> bool:
                 _("El sistema no estaba listo antes de empezar: falta un proceso, o no acepta peticiones.")
             )
         raise SuiteError(_("La suite no estaba lista antes de empezar: falta un proceso, o hay consultas en curso."))
+    if fault and not state.has_begun:
+        _watch_signs(state, scope, fault, reads_monitor=True)
     if not judge and not state.steady and state.is_over:
         verdict(configuration)  # Chaos Toolkit skips the probes after a failed one, and the verdict is to be printed
     return (not judge or verdict(configuration) == Exit.MET) and state.steady
@@ -134,11 +137,8 @@ def verdict(configuration: Configuration = None) -> int:
     return int(fault_run.exit)
 
 
-def loading(seconds: float, told: str, configuration: Configuration = None, fault: str = "") -> None:
-    """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run.
-
-    `fault` names one that will be injected once, and whose signs are watched from now on.
-    """
+def loading(seconds: float, told: str, configuration: Configuration = None) -> None:
+    """Wait for the load's first record, then for `seconds` more. The file `told` holds the path of the load's run."""
     state = _get_state(configuration)
     pointer = Path(told)
 
@@ -155,12 +155,9 @@ def loading(seconds: float, told: str, configuration: Configuration = None, faul
         return has_records(folder)
 
     with state.step():
-        scope = FaultScope.of(configuration)
-        system = scope.system
+        system = FaultScope.of(configuration).system
         if configuration is not None:  # a direct call would not learn that the load has failed
             wait_until(lambda: bool(state.failure) or has_run(), _LOAD_SETUP_TIMEOUT)
-        if fault:
-            _watch_signs(state, scope, fault, reads_monitor=True)
         if not wait_until(lambda: bool(state.failure) or has_started(), _LOAD_START_TIMEOUT) or state.failure:
             silence = _("La carga no completó ninguna petición en {time}.", time=spoken(_LOAD_START_TIMEOUT))
             raise SuiteError(state.failure or silence)
@@ -386,7 +383,8 @@ def _releasing_locks() -> Iterator[None]:
 
 def _watch_signs(state: ExperimentState, scope: FaultScope, name: str, *, reads_monitor: bool) -> None:
     """Start to look for the signs of a fault that needs them, unless that is under way. A direct call has no run."""
-    if state.sign_watch or state.pointer is None or scope.system is None:
+    is_experiment = bool(_states) and state is _states[0]
+    if state.sign_watch or not is_experiment or scope.system is None:
         return
     if not (fault := scope.fault(name)).is_unchecked:
         return
@@ -419,12 +417,13 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
     require_supported(definition)
     _take_lock(scope)
     target = scope.target(fault)
-    if _states and (pointer := _states[0].pointer) and pointer.exists():  # written before the load's first request
+    pointer = _states[0].pointer if _states else None
+    if pointer and pointer.exists():  # written before the load's first request
         target.load_began = pointer.stat().st_mtime_ns // 1_000
     if confirmation := scope.find_confirmation(fault):
         confirmation.require_working()
     if sign_watch := _get_sign_watch():
-        sign_watch.before_injection(_find_run(_states[0]))
+        sign_watch.before_injection(files.read_path(pointer) if pointer and pointer.exists() else None)
     if is_held and scope.system is None and definition.process != Role.API.id:
         target.held_process = definition.process
     # The fault of a direct call may outlive its caller, for another process to end it.

@@ -85,7 +85,8 @@ def build_experiment(
     run from any folder. Without it, the variables VAR_DIR and EXPERIMENT name the target.
     """
     pointer = f"{out}/folder"
-    steady = _make_activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False)
+    watched = {"fault": fault.name} if fault.is_unchecked and not load.repeat else {}
+    steady = _make_activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False, **watched)
     verdict = _make_activity("probe", _("el código de salida del veredicto es 0"), "verdict")
     inject = _make_activity("action", INJECT, "inject", fault=fault.name)
     undo = _make_activity("action", END, "end", fault=fault.name)
@@ -100,10 +101,9 @@ def build_experiment(
         options.append("--until-stopped")
         plan = asdict(replace(load.repeat, hold=fault.lasts))
         steps = [_make_activity("action", REPEAT, "repeat", fault=fault.name, plan=plan, seconds=load.seconds)]
-    single = {"fault": fault.name} if fault.is_unchecked and not load.repeat else {}
     opening = [
         {**_make_activity("action", _("la carga"), "load", options=options, out=out, told=pointer), "background": True},
-        _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer, **single),
+        _make_activity("probe", _("la carga ha empezado"), "loading", seconds=load.before, told=pointer),
     ]
     if load.repeat and fault.is_own:  # it reads the logs while it waits for the load
         told = "" if load.unloaded_requirements else pointer

@@ -48,19 +48,26 @@ class SignWatch:
         self._observer = StateObserver(monitor, now) if monitor else None
         self._has_new_alarm()  # it passes the monitor's earlier lines
 
-    def before_injection(self, folder: Path) -> None:
-        """Note what is running. The signs go to the run in `folder`."""
+    def before_injection(self, folder: Path | None) -> None:
+        """Note what is running. The signs go to the run in `folder`, if the experiment has one."""
         if self._injection < 0:
             self._is_quiet = not any(map(_has_ended, self._list_servers()))
+        else:  # an undo has restarted some. The first injection has a planned time, which a search would delay
+            self._servers = _find_servers(self._ports)
         if self._has_new_alarm():  # with no fault, so its next one may be false too
             self._observer = None
         self._injection += 1
         self._folder = folder
-        self._servers = _find_servers(self._ports)
+        self._servers = {
+            port: [server for server in servers if not (_has_ended(server) or _is_stopped(server))]
+            for port, servers in self._servers.items()
+            if not (servers and all(map(_has_ended, servers)))
+        }
         tables = self._system.tables.process
         self._declared = [process for table in tables if not table.has_commands for process in self._find(table)]
         self._containers = [table for table in tables if table.has_commands and is_table_running(self._system, table)]
-        detection.write_signs(folder, self.signs)
+        if folder:
+            detection.write_signs(folder, self.signs)
 
     def after_injection(self) -> None:
         mortal = [*self._declared, *(self._list_servers() if self._is_quiet else ())]
@@ -141,7 +148,7 @@ class SignWatch:
 
 
 def _find_servers(ports: Iterable[int]) -> dict[int, list[psutil.Process]]:
-    """Return the user's running servers on those of the ports that are open. Docker's ports may have none."""
+    """Return the user's servers on those of the ports that are open. Docker's ports may have none."""
     user = psutil.Process().username()
     listeners = list_listeners()
     servers: dict[int, list[psutil.Process]] = {port: [] for port in ports if port in listeners}
@@ -149,7 +156,7 @@ def _find_servers(ports: Iterable[int]) -> dict[int, list[psutil.Process]]:
         for pid in listeners[port] - list_own_pids():
             with suppress(*DENIED):
                 if (process := psutil.Process(pid)).username() == user:
-                    members += [server for server in list_serving_processes(process, port) if not _is_stopped(server)]
+                    members += list_serving_processes(process, port)
     return servers
 
 

@@ -79,6 +79,7 @@ def explain_unseen() -> str:
 
 
 def excuse_unseen_misses(run: Run, signs: Sequence[str]) -> Run:
+    """Return the run with the observations of `excuse_misses`."""
     return replace(run, observations=excuse_misses(run.observations, signs)) if run.observations else run
 
 

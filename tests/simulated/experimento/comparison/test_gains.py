@@ -25,6 +25,7 @@ def write_side(
     folder, run, *, requirement, inject="stop.sh", files=None, monitor="", period="", is_unconfirmed=False, edited=()
 ):
     entries = [{"key": "fault.inject", "item": "crash", "value": inject}]
+    entries += [{"key": "fault.confirm_command", "item": "crash", "value": "ping.sh"}] * (not is_unconfirmed)
     entries += [{"key": "monitor.command", "value": monitor}] if monitor else []
     entries += [{"key": "monitor.period", "value": period}] if period else []
     system_files = {"digests": files or {"app.py": "1"}, "left_out": [], "is_cut": False, "edited": edited}
@@ -140,7 +141,7 @@ def test_only_a_shorter_declared_period_explains_a_faster_detection(show, old, n
         (crashed(10), crashed(0), "masked>=90%", {"inject": "stpo.sh"}, "era «stop.sh», y ahora es «stpo.sh»"),
         (crashed(10), crashed(0), "masked>=90%", {"files": EDITED, "inject": "x"}, "también cambió la prueba"),
         (crashed(10), crashed(0), "masked>=90%", {}, "no consta ningún cambio en el sistema"),
-        (crashed(10), crashed(0), "masked>=90%", {"files": EDITED, "is_unconfirmed": True}, "nada confirma"),
+        (crashed(10), crashed(0), "masked>=90%", {"files": EDITED, "is_unconfirmed": True}, "nada mostró"),
         (crashed(10), crashed(10, seconds=300), "service>=80%", {"files": EDITED}, "no duraron lo mismo"),
         (crashed(10), crashed(1, hold=1), "time_without_service<2s", {"files": EDITED}, "el mismo tiempo"),
         (crashed(1.2), crashed(0.9), "time_without_service<1s", {"files": EDITED}, "puede ser azar"),

@@ -48,7 +48,7 @@ def test_one_block_of_failures_refutes_every_share_and_latency(size, first, leng
 
 def test_the_short_report_explains_a_plain_failure():
     lines = list_brief_lines(judged(with_outage(1_000, 400, 270)))
-    assert any("service>=99%: no cumple" in line and "27 veces los fallos que permite" in line for line in lines)
+    assert any("service>=99%: no cumple" in line and "27 veces el margen que permite" in line for line in lines)
 
 
 def test_one_failure_fewer_is_no_plain_failure():
