@@ -156,7 +156,7 @@ def _find_servers(ports: Iterable[int]) -> dict[int, list[psutil.Process]]:
         for pid in listeners[port] - list_own_pids():
             with suppress(*DENIED):
                 if (process := psutil.Process(pid)).username() == user:
-                    members += list_serving_processes(process, port)
+                    members.extend(list_serving_processes(process, port))
     return servers
 
 

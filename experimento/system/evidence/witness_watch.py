@@ -82,7 +82,7 @@ class _StoredResults(EffectSource):
 
 
 class _UrlDuringLoad(EffectSource):
-    """A URL witness that uses the load's credentials without its steps. A second login might cancel its session."""
+    """A URL witness that does not log in while the load runs, since a second login might cancel the load's session."""
 
     def __init__(self, system: System, witness: Witness, is_load_over: Callable[[], bool]) -> None:
         self._system = system
@@ -92,9 +92,11 @@ class _UrlDuringLoad(EffectSource):
     def __call__(self, ids: Collection[str]) -> Effects:
         from experimento.system.request.session import Session  # noqa: PLC0415 only a URL needs aiohttp
 
-        session = Session(self._system.tables.setup if self._is_load_over() else (), self._system.folder)
-        if credentials := self._system.session.credentials:  # the load may have logged in again
-            session.credentials = replace(credentials)
+        session = self._system.session
+        if not self._is_load_over():
+            credentials = session.credentials  # the load may have logged in again
+            session = Session((), self._system.folder)
+            session.credentials = credentials and replace(credentials)
         return sources.make_url_reader(self._witness, self._system.folder, session, respells=False)(ids)
 
 
