@@ -20,6 +20,7 @@ from experimento.reports.formats import render
 from experimento.runs.events import Event, EventKind
 from experimento.stats.requirements import parse_requirement
 from tests.support.browser import find_browser
+from tests.support.made_outage import Service, simulate_load
 from tests.support.made_run import make_run
 from tests.support.panel_stub import PanelStub, make_check, make_current, make_fault_run, make_target
 from tests.support.waiting import missing
@@ -749,6 +750,16 @@ def test_a_report_draws_its_charts_under_its_own_policy(visit: Visit, tmp_path: 
     page.evaluate("document.body.insertAdjacentHTML('beforeend', '<b id=probe style=\"color: red\">')")
     assert page.locator("#probe").evaluate("element => getComputedStyle(element).color") != "rgb(255, 0, 0)"
     visit.complaints.clear()  # the browser says that it refused it
+
+
+def test_a_report_draws_latencies_that_no_line_joins(visit: Visit, tmp_path: Path) -> None:
+    run = simulate_load(Service(), rate=2, seconds=6)  # before the fault, so that the chart has no other colour
+    summary = summarize(replace(run, events=[], injection=None), [parse_requirement("service>=50%")])
+    (tmp_path / "report.html").write_text(render(summary, "html"), "utf-8")
+    page = visit.open((tmp_path / "report.html").as_uri(), wait_for="#latency canvas")
+    count_orange = """canvas => canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height).data
+      .filter((red, index, data) => index % 4 === 0 && red > data[index + 2] + 80).length"""
+    assert page.locator("#latency canvas").evaluate(count_orange) > 5 * len(run.records)
 
 
 @pytest.mark.parametrize("locale", ["es-CO", "en-US"])
