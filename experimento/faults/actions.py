@@ -308,7 +308,9 @@ def repeat(
                     )
             return times
 
-        actions = detection.FaultActions(hold, undo, lambda: state.is_loading or state.is_unloaded, end_watch.get_span)
+        actions = detection.FaultActions(
+            hold, undo, lambda: state.is_loading or state.is_unloaded, end_watch.get_span, state.get_delay
+        )
         state.injected, state.undone = detection.run_detection(
             scope, definition, RepeatPlan(**plan), actions, folder, seconds=seconds
         )
@@ -326,6 +328,8 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
         was_active = fault in _active
         if not was_active and not _may_undo_leftovers(scope):
             return {"at": Clock().now(), "back": state.back}
+        if was_active and not state.failure:  # a fault that began late is kept for as long as was planned
+            time.sleep(min(QUIET, state.get_delay() / 1e6))
         state.record_undo()
         _started, at = _undo(scope, fault, Clock().now)
         if was_active:
@@ -438,7 +442,7 @@ def _inject(scope: FaultScope, fault: str, now: Callable[[], int], *, is_held: b
     end = now()  # the time of the confirmation is not part of the injection
     target.wait_for_supervisor()
     if confirmation:
-        confirmation.require_broken()
+        end += confirmation.require_broken()
     if sign_watch:
         sign_watch.after_injection()
     return start, end

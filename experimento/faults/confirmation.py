@@ -1,6 +1,7 @@
 """Confirm that the commands of a `[[fault]]` broke and repaired their component."""
 
 import socket
+import time
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
@@ -56,8 +57,15 @@ class Confirmation:
             )
             raise SuiteError(message)
 
-    def require_broken(self) -> None:
-        if not wait_until(lambda: bool(self.find_failure()), _SETTLING):
+    def require_broken(self) -> int:
+        """Return the microseconds for which the component went on working, as in a graceful shutdown."""
+        check_times = []
+
+        def is_broken() -> bool:
+            check_times.append(time.monotonic())
+            return bool(self.find_failure())
+
+        if not wait_until(is_broken, _SETTLING):
             message = _(
                 "«inject» terminó bien, pero no rompió nada: «{key}» sigue funcionando {time} después. Pruebe «inject» "
                 "a mano en esta terminal. Puede usar otro puerto, o matar solo al proceso que recarga el código.",
@@ -65,6 +73,7 @@ class Confirmation:
                 time=spoken(_SETTLING),
             )
             raise SuiteError(message)
+        return round((check_times[-1] - check_times[0]) * 1e6)
 
     def require_repaired(self) -> None:
         if why := self._wait_until_working(self.table.recovers):

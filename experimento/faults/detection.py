@@ -168,6 +168,7 @@ class FaultActions:
     undo: Callable[[Callable[[], int]], tuple[int, int]]
     is_loading: Callable[[], bool]
     get_early_end: Callable[[], tuple[int, int] | None] = lambda: None  # as in `Controls`
+    get_delay: Callable[[], int] = lambda: 0
 
 
 def run_detection(
@@ -215,7 +216,7 @@ def run_detection(
 
         inject, undo = (partial(pool.submit, action, now) for action in (actions.inject, actions.undo))
         is_serving = partial(requests.is_serving, observations)
-        controls = Controls(now, time.sleep, inject, undo, is_serving, actions.get_early_end)
+        controls = Controls(now, time.sleep, inject, undo, is_serving, actions.get_early_end, actions.get_delay)
         linger = _PANEL_LINGER if isinstance(source, SuitePanel) else 0
         observer = StateObserver(source, now)
         repeater = Repeater(observations, observer, controls, round(fault.recovers * 1e6), linger=linger)

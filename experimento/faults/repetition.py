@@ -35,6 +35,7 @@ class Controls:
     is_serving: Callable[[int], bool | None] = lambda _since: True  # None: no request since that time has ended
     # When the latest fault was last seen active, and first seen over; None unless it has ended without its undo.
     get_early_end: Callable[[], tuple[int, int] | None] = lambda: None
+    get_delay: Callable[[], int] = lambda: 0  # how long after `inject` its process was seen to end, so far
 
 
 class Repeater:
@@ -252,6 +253,10 @@ class Repeater:
         self._poll_until(future.done)
         start, end = future.result()
         self._poll_until(lambda: find_report() is not None, end + timeout)
+        if state is ReportedState.DOWN and (delay := self._controls.get_delay()):
+            report = find_report()
+            end = max(end, min(end + delay, report.at if report else end + delay))  # an alarm shows the fault too
+            self._poll_until(lambda: find_report() is not None, end + timeout)
         if timeout and find_report() is None and observer.until < end + timeout:  # a slow source, or an unfinished line
             self._poll_until(lambda: bool(find_report() or observer.problem or observer.until >= end + timeout))
         sighting: Sighting = {

@@ -2,10 +2,12 @@
 
 Nothing here sends a request or a signal. `judgement/fault_signs.py` adds what the load's own requests show.
 
-A process that has nothing to do with the system may end at any time. So the end of a server counts only if it comes at
-once, on a machine where none ends unprovoked, or if its port has a server again after `undo`.
+A server that has nothing to do with the system may end or restart at any time. So its end is a sign only with two of
+these three: it came at once, servers like it do not end unprovoked, and `undo` brought its port back.
 """
 
+import threading
+import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +28,7 @@ from experimento.system.file.schema import Process
 from experimento.system.reading import System
 
 _AT_ONCE = 0.25  # seconds after `inject` has returned, for a signal to take effect
+_POLL = 0.05  # seconds
 _RETURN = 5.0  # seconds after `undo` for a port to be open again
 
 
@@ -40,7 +43,10 @@ class SignWatch:
         self._injection = -1
         self._ports = set(list_listeners())  # from before the run
         self._servers = _find_servers(self._ports)
-        self._is_quiet = True  # no server has ended without an injection
+        self._neighbours = self._list_neighbours()
+        self._restless: set[bool] = set()  # True: a neighbour has ended without an injection; False: any server has
+        self._delay = 0
+        self._is_undoing = threading.Event()
         self._declared: list[psutil.Process] = []  # of the `[[process]]` tables
         self._containers: list[Process] = []  # the running tables that only commands reach
         self._emptied_ports: set[int] = set()
@@ -51,9 +57,14 @@ class SignWatch:
     def before_injection(self, folder: Path | None) -> None:
         """Note what is running. The signs go to the run in `folder`, if the experiment has one."""
         if self._injection < 0:
-            self._is_quiet = not any(map(_has_ended, self._list_servers()))
+            self._restless = {server in self._neighbours for server in self._list_servers() if _has_ended(server)}
+            has_churn = self._restless or list_listeners().keys() != self._ports
         else:  # an undo has restarted some. The first injection has a planned time, which a search would delay
             self._servers = _find_servers(self._ports)
+            self._neighbours = self._list_neighbours()
+            has_churn = self._servers.keys() != self._ports
+        if has_churn:
+            self._restless.add(False)
         if self._has_new_alarm():  # with no fault, so its next one may be false too
             self._observer = None
         self._injection += 1
@@ -70,21 +81,35 @@ class SignWatch:
             detection.write_signs(folder, self.signs)
 
     def after_injection(self) -> None:
-        mortal = [*self._declared, *(self._list_servers() if self._is_quiet else ())]
-        if not wait_until(lambda: self._check_processes(mortal), _AT_ONCE):
-            self._check_containers()
+        """Look for what has gone at once, and go on watching for a slower end."""
+        injected = time.monotonic()
+        self._delay = 0
+        self._emptied_ports = set()
+        self._is_undoing = threading.Event()
+        mortal = [*self._declared, *filter(self._is_settled, self._list_servers())]
+        if wait_until(lambda: self._check_processes(mortal), _AT_ONCE) or self._check_containers():
+            return
+        open_ports = list_listeners()
+        for port, servers in self._servers.items():
+            if port not in open_ports or (servers and all(map(_has_ended, servers))):
+                self._emptied_ports.add(port)
+        threading.Thread(target=self._time_end, args=(mortal, injected, self._is_undoing), daemon=True).start()
+
+    def get_delay(self) -> int:
+        """Return for how many microseconds a process outlived the latest `inject`, as in a graceful shutdown."""
+        return self._delay
 
     def before_undo(self) -> None:
         """Look again, since a graceful shutdown or an alarm takes its time."""
-        self._emptied_ports = set()
+        self._is_undoing.set()
         if self._is_shown() or self._check_processes(self._declared) or self._check_containers():
             return
         if self._has_new_alarm():
             self._add("alarm", "")
             return
-        open_ports = list_listeners()
-        for port, servers in self._servers.items():
-            if port not in open_ports or (servers and all(map(_has_ended, servers))):
+        for port in self._servers.keys() - list_listeners().keys():
+            servers = self._servers[port]
+            if all(map(self._is_settled, servers)) if servers else not self._restless:
                 self._emptied_ports.add(port)
 
     def after_undo(self) -> None:
@@ -92,15 +117,35 @@ class SignWatch:
             reopened = self._emptied_ports & list_listeners().keys()
             return bool(reopened) and self._add("port", str(min(reopened)))
 
-        if self._emptied_ports:
+        if self._emptied_ports and not self._is_shown():
             wait_until(check_ports, _RETURN)
 
     def close(self) -> None:
+        self._is_undoing.set()
         if self._monitor:
             self._monitor.close()
 
     def _list_servers(self) -> list[psutil.Process]:
         return [server for servers in self._servers.values() for server in servers]
+
+    def _list_neighbours(self) -> set[psutil.Process]:
+        """Return the servers that work in the experiment's folder. Others' comings and goings say nothing of them."""
+        neighbours = set()
+        for server in self._list_servers():
+            with suppress(*DENIED):
+                if Path(server.cwd()).is_relative_to(self._system.folder.resolve()):
+                    neighbours.add(server)
+        return neighbours
+
+    def _is_settled(self, server: psutil.Process) -> bool:
+        """Return whether no server like this one has ended unprovoked."""
+        return (server in self._neighbours) not in self._restless
+
+    def _time_end(self, mortal: list[psutil.Process], injected: float, is_undoing: threading.Event) -> None:
+        while mortal and not is_undoing.wait(_POLL):
+            if any(map(_has_ended, mortal)):
+                self._delay = round((time.monotonic() - injected) * 1e6)
+                return
 
     def _find(self, table: Process) -> Iterable[psutil.Process]:
         """Yield a table's main processes, but none that only started a server: a reloader's child outlives it."""

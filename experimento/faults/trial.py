@@ -46,6 +46,10 @@ class ExperimentState:
         has_run = self.is_unloaded or self.load is not None
         return bool(self.failure) or (has_run and not self.is_loading and bool(self.undone))
 
+    def get_delay(self) -> int:
+        """Return by how many microseconds the latest injection was seen to take effect late."""
+        return self.sign_watch.get_delay() if self.sign_watch else 0
+
     def record_injection(self) -> None:
         """Write to the load's run that the injection has just returned."""
         self._write_injection({"injected": self.clock.now(), "undoing": None})
@@ -53,7 +57,9 @@ class ExperimentState:
     def record_undo(self) -> None:
         """Write to the load's run that the undo is about to begin."""
         if self.injection is not None:
-            self._write_injection({**self.injection, "undoing": self.clock.now()})
+            undoing = self.clock.now()
+            injected = min(undoing, self.injection["injected"] + (0 if self.injection["undoing"] else self.get_delay()))
+            self._write_injection({"injected": injected, "undoing": undoing})
 
     def _write_injection(self, injection: Injection) -> None:
         self.injection = injection

@@ -86,8 +86,8 @@ _BLIND_SPOTS = {
     "lost": N_("se perdió alguna tarea que no lleva el id de su petición; véase «diagnose --prove»"),
     "duplicated": N_(
         "ningún testigo mostraría un efecto repetido; hace falta uno que conserve una línea o una fila por cada "
-        'efecto, sin clave única en el id ni DISTINCT, como sql = "SELECT order_id FROM shipments WHERE order_id IN '
-        ':ids"'
+        'efecto, sin clave única en el id, DISTINCT ni un filtro por estado, como sql = "SELECT order_id FROM '
+        'shipments WHERE order_id IN :ids"'
     ),
     "unexpected": N_(
         "no se sabe si las rechazadas tuvieron efecto; hacen falta diarios y ningún otro cliente, o que la petición "

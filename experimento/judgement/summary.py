@@ -230,11 +230,12 @@ def _doubt_unseen_injections(facts: _Facts, results: list[RequirementResult]) ->
     seen_part = drop_unseen_injections(facts.run, facts.signs)
 
     def check(requirement: Requirement, result: RequirementResult) -> RequirementResult:
-        if requirement.of_masking:
-            (on_seen_part,) = judge_requirements(seen_part, facts.measures, facts.accounting, [requirement])
-            if on_seen_part["verdict"] != Verdict.MET:
-                return downgrade_unproven(result, describe_obstacle({"code": "unseen", "detail": ""}))
-        return result
+        if not (requirement.of_masking and result["verdict"] == Verdict.MET):
+            return result
+        (on_seen_part,) = judge_requirements(seen_part, facts.measures, facts.accounting, [requirement])
+        if on_seen_part["verdict"] == Verdict.MET:
+            return on_seen_part
+        return downgrade_unproven(result, describe_obstacle({"code": "unseen", "detail": ""}))
 
     return list(map(check, facts.requirements, results))
 

@@ -126,7 +126,7 @@ class Observations(TypedDict):
 class Injection(TypedDict):
     """The content of `injection.json`. The run's events have the start of the injection and the end of the undo."""
 
-    injected: Integer  # the injection returned
+    injected: Integer  # the injection returned, or its process ended if that came later
     undoing: Integer | None  # the undo began; None if it has not
 
 

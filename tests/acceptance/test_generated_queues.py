@@ -56,11 +56,15 @@ def test_a_sound_system_plainly_meets_its_deadline(tmp_path, witness):
     assert "resolución" in done.stdout
 
 
-def test_timed_against_untimed_is_a_change_of_the_test(tmp_path):
+def test_work_is_timed_without_a_deadline_unlike_in_a_stored_run(tmp_path):
     with serve(QueueSystem(), tmp_path) as served:
         file = served.write_experiment("", 'duration = "1s"')
-        for name, required in (("untimed", "p50<2s"), ("timed", "end_to_end_p50<2s")):
-            run_command(tmp_path, "load", "--experiment", file, "--runs", tmp_path / name, "--require", required)
+        for name in ("untimed", "timed"):
+            run_command(tmp_path, "load", "--experiment", file, "--runs", tmp_path / name, "--require", "p50<2s")
+    stored = tmp_path / "untimed/latest/run.json"
+    plan = json.loads(stored.read_text())
+    assert plan.pop("timed_by_witness")
+    stored.write_text(json.dumps(plan))
 
     compared = run_command(tmp_path, "compare", tmp_path / "untimed/latest", tmp_path / "timed/latest")
     assert compared.returncode == 4

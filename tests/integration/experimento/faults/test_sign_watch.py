@@ -37,11 +37,11 @@ class Machine:
         self.ports = set()
         self._stack = stack
 
-    def start(self, port=None, *, has_reloader=False):
+    def start(self, port=None, *, has_reloader=False, cwd=None):
         """Return the started process and the one that serves."""
         self.ports.add(port := free_port() if port is None else port)
         argv = [sys.executable, "-S", "-c", SERVER, str(port), *["reloader"] * has_reloader]
-        top = self._stack.enter_context(subprocess.Popen(argv, stdout=subprocess.PIPE))
+        top = self._stack.enter_context(subprocess.Popen(argv, stdout=subprocess.PIPE, cwd=cwd))
         server = psutil.Process(int(top.stdout.readline()))
         self._stack.callback(lambda: server.is_running() and server.kill())
         self._stack.callback(top.kill)
@@ -124,6 +124,33 @@ def test_where_servers_end_by_themselves_one_more_is_no_sign(machine):
     watch = machine.watch()
     kill(one)
     assert machine.inject(watch, lambda: kill(other)) == []
+
+
+def test_a_server_that_restarts_in_the_middle_of_the_fault_is_no_sign(machine):
+    top, _server = machine.start()
+    assert machine.inject(machine.watch(), later=lambda: (kill(top), machine.start(top.port))) == []
+
+
+@pytest.mark.parametrize(("moment", "signs"), [("at_once", ["port"]), ("later", [])])
+def test_where_servers_come_and_go_one_must_end_at_once_and_return(machine, moment, signs):
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.start()
+    assert machine.inject(watch, **{moment: lambda: kill(top)}, undo=lambda: machine.start(top.port)) == signs
+
+
+def test_strangers_that_end_cast_no_doubt_on_a_server_of_the_experiments_folder(machine):
+    (stranger, _server), (own, _server) = machine.start(), machine.start(cwd=machine.folder)
+    watch = machine.watch()
+    kill(stranger)
+    assert machine.inject(watch, lambda: kill(own)) == ["ended"]
+
+
+def test_a_slow_end_is_timed(machine):
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.inject(watch, later=lambda: (kill(top), wait_until(watch.get_delay, 5)))
+    assert watch.get_delay() > 0
 
 
 def test_a_server_that_started_during_the_run_is_no_sign(machine):

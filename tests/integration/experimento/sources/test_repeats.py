@@ -1,6 +1,7 @@
 """Whether a query could list an id twice, against what a real database returns after the work was done twice."""
 
-from contextlib import suppress
+import sqlite3
+from contextlib import closing, suppress
 
 import pytest
 from sqlalchemy import create_engine, exc, text
@@ -18,6 +19,9 @@ SCHEMA = [
     "CREATE UNIQUE INDEX one_invoice ON invoices (order_id)",
     "CREATE TABLE mails (order_id INTEGER, kind VARCHAR(9), UNIQUE (order_id, kind))",
     "CREATE TABLE attempts (order_id INTEGER, number INTEGER, PRIMARY KEY (order_id, number))",
+    "CREATE TABLE keyless (id INTEGER, state VARCHAR(9))",
+    "CREATE TABLE events (order_id INTEGER, state VARCHAR(9))",
+    "INSERT INTO keyless VALUES (7, 'new')",
     "CREATE VIEW shipped AS SELECT id AS order_id FROM orders WHERE state = 'shipped'",
     "CREATE VIEW parcels AS SELECT order_id FROM shipments",
     "INSERT INTO customers VALUES (3)",
@@ -25,6 +29,8 @@ SCHEMA = [
 ]
 WORK = [
     "UPDATE orders SET state = 'shipped'",
+    "UPDATE keyless SET state = 'shipped'",
+    "INSERT INTO events VALUES (7, 'shipped')",
     "INSERT INTO shipments VALUES (:attempt, 7)",
     "INSERT INTO invoices VALUES (7)",
     "INSERT INTO mails VALUES (7, 'receipt')",
@@ -32,6 +38,10 @@ WORK = [
 ]
 QUERIES = [
     "SELECT id FROM orders WHERE state = 'shipped' AND id IN :ids",
+    "SELECT id FROM keyless WHERE state = 'shipped' AND id IN :ids",
+    "SELECT k.id FROM keyless k JOIN orders o ON o.id = k.id WHERE o.state <> 'new'",
+    "SELECT id FROM (SELECT * FROM keyless) AS every WHERE state = 'shipped'",
+    "SELECT order_id FROM events WHERE state = 'shipped'",
     "select CODE from orders",
     "SELECT * FROM orders",
     "SELECT CAST(o.id AS CHAR) FROM orders o JOIN customers c ON c.id = o.customer",
@@ -83,6 +93,15 @@ def test_sqlite_shows_a_repeat_just_where_the_query_can(tmp_path):
 def test_a_server_shows_a_repeat_just_where_the_query_can(tmp_path, start_server):
     with start_server() as server:
         check_queries(server.create_database(), tmp_path)
+
+
+@pytest.mark.parametrize("condition", ["order_id IN :ids", "state = 'shipped' AND order_id IN :ids"])
+def test_a_table_of_events_rules_out_a_repeat_also_when_there_is_none(tmp_path, condition):
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        database.executescript("CREATE TABLE events (order_id, state); INSERT INTO events VALUES (7, 'shipped')")
+        if "state" in condition:
+            database.executescript("INSERT INTO events VALUES (7, 'paid')")
+    assert can_query_repeat("sqlite:///shop.db", f"SELECT order_id FROM events WHERE {condition}", tmp_path)  # noqa: S608
 
 
 @pytest.mark.parametrize("query", ["SELECT id FROM absent", "SELEC nonsense ("])
