@@ -106,7 +106,7 @@ class LiveRequests:
             return []
         signs = {sign["injection"]: sign for sign in detection.read_signs(self._folder) or ()}
         starts = build_fault_record(observations).failures.members
-        if all(number in signs or start.reported_at or start.late_at for number, start in enumerate(starts)):
+        if all(start.reported_at for start in starts):
             return []  # the usual case, which needs no look at the requests
         self._read()
         # Stray alarms may leave the verdict inconclusive, but they are no reason to stop.

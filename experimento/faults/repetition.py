@@ -183,6 +183,7 @@ class Repeater:
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
         failure = self._observe_action(self._controls.inject, ReportedState.DOWN, self._observations["timeout"])
+        delay = self._controls.get_delay()
         self._excuse_if_over(failure)
         if not self._observations["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
             # A slow monitor and a wrong pattern look alike until the pattern matches.
@@ -211,6 +212,8 @@ class Repeater:
         if failure["outcome"] != "seen":  # a report that comes late is not a false alarm
             self._poll_until(lambda: observer.is_down, self._now() + self._quiet_period)
             self._note_late_alarm(failure, observer.changes[known_changes:])
+            if self._controls.get_delay() > delay:
+                failure["outlived"] = True
         if not is_visible:
             self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}

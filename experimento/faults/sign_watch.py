@@ -46,7 +46,7 @@ class SignWatch:
         self._neighbours = self._list_neighbours()
         self._restless: set[bool] = set()  # True: a neighbour has ended without an injection; False: any server has
         self._delay = 0
-        self._is_undoing = threading.Event()
+        self._is_over = threading.Event()
         self._declared: list[psutil.Process] = []  # of the `[[process]]` tables
         self._containers: list[Process] = []  # the running tables that only commands reach
         self._emptied_ports: set[int] = set()
@@ -56,6 +56,7 @@ class SignWatch:
 
     def before_injection(self, folder: Path | None) -> None:
         """Note what is running. The signs go to the run in `folder`, if the experiment has one."""
+        self._is_over.set()
         if self._injection < 0:
             self._restless = {server in self._neighbours for server in self._list_servers() if _has_ended(server)}
             has_churn = self._restless or list_listeners().keys() != self._ports
@@ -85,7 +86,7 @@ class SignWatch:
         injected = time.monotonic()
         self._delay = 0
         self._emptied_ports = set()
-        self._is_undoing = threading.Event()
+        self._is_over = threading.Event()
         mortal = [*self._declared, *filter(self._is_settled, self._list_servers())]
         if wait_until(lambda: self._check_processes(mortal), _AT_ONCE) or self._check_containers():
             return
@@ -93,7 +94,7 @@ class SignWatch:
         for port, servers in self._servers.items():
             if port not in open_ports or (servers and all(map(_has_ended, servers))):
                 self._emptied_ports.add(port)
-        threading.Thread(target=self._time_end, args=(mortal, injected, self._is_undoing), daemon=True).start()
+        threading.Thread(target=self._time_end, args=(mortal, injected, self._is_over), daemon=True).start()
 
     def get_delay(self) -> int:
         """Return for how many microseconds a process outlived the latest `inject`, as in a graceful shutdown."""
@@ -101,7 +102,6 @@ class SignWatch:
 
     def before_undo(self) -> None:
         """Look again, since a graceful shutdown or an alarm takes its time."""
-        self._is_undoing.set()
         if self._is_shown() or self._check_processes(self._declared) or self._check_containers():
             return
         if self._has_new_alarm():
@@ -121,7 +121,7 @@ class SignWatch:
             wait_until(check_ports, _RETURN)
 
     def close(self) -> None:
-        self._is_undoing.set()
+        self._is_over.set()
         if self._monitor:
             self._monitor.close()
 
@@ -141,8 +141,8 @@ class SignWatch:
         """Return whether no server like this one has ended unprovoked."""
         return (server in self._neighbours) not in self._restless
 
-    def _time_end(self, mortal: list[psutil.Process], injected: float, is_undoing: threading.Event) -> None:
-        while mortal and not is_undoing.wait(_POLL):
+    def _time_end(self, mortal: list[psutil.Process], injected: float, is_over: threading.Event) -> None:
+        while mortal and not is_over.wait(_POLL):
             if any(map(_has_ended, mortal)):
                 self._delay = round((time.monotonic() - injected) * 1e6)
                 return

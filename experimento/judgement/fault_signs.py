@@ -63,6 +63,10 @@ def list_signs(run: Run, measures: Measures) -> list[str]:
     signs = {sign["injection"]: _(_SIGNS[sign["code"]], detail=clean(sign["detail"])) for sign in run.signs or ()}
     if run.detection:
         signs = dict.fromkeys(_list_alarmed(run.detection), _(_SIGNS["alarm"])) | signs
+        starts = run.detection.failures.members  # what came after the monitor's time shows no fault within it
+        signs = {
+            number: sign for number, sign in signs.items() if number >= len(starts) or not starts[number].is_outlived
+        }
     if len(signs) < len(faults) and run.records:
         signs = dict(_iter_request_signs(run, measures, faults)) | signs
     return [signs.get(number, "") for number in range(len(faults))]
@@ -90,7 +94,8 @@ def excuse_misses(observations: Observations, signs: Sequence[str]) -> Observati
 
     def excuse(repetition: Repetition) -> Repetition:
         failure = repetition["failure"].copy()
-        if failure["outcome"] == "missed" and "late" not in failure:
+        if failure["outcome"] == "missed" and ("late" not in failure or "outlived" in failure):
+            failure.pop("late", None)
             failure |= {"outcome": "unobserved", "obstacle": {"code": "unseen", "detail": ""}}
         if failure["outcome"] == "unobserved":
             failure["after"] = failure["start"]

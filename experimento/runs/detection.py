@@ -66,6 +66,7 @@ class Sighting(TypedDict):
     at: Integer | None  # None unless the outcome is "seen"
     obstacle: Obstacle | None  # None unless the outcome is "unobserved"
     late: NotRequired[Integer]  # the alarm of a miss came then: after the undo, or after the timeout of an own fault
+    outlived: NotRequired[bool]  # of a miss: a watched process ended only after the timeout, so the fault may have too
 
 
 class Repetition(TypedDict):

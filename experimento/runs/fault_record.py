@@ -39,6 +39,7 @@ class Transition:
     reported_at: int | None = None  # None unless it was SEEN
     obstacle: Obstacle | None = None  # why it was UNOBSERVED
     late_at: int | None = None  # the report of a MISSED one came then
+    is_outlived: bool = False  # a watched process ended only after the monitor's time was up
 
     @property
     def delay(self) -> int | None:
@@ -228,4 +229,5 @@ def _build_transition(sighting: Sighting) -> Transition:
         reported_at=sighting["at"],
         obstacle=sighting["obstacle"],
         late_at=sighting.get("late"),
+        is_outlived=sighting.get("outlived", False),
     )

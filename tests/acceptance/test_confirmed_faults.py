@@ -114,3 +114,40 @@ def test_killing_only_the_reloader_is_no_sign_and_stops_the_repetitions(tmp_path
     assert code == Exit.INCONCLUSIVE, answer
     assert "se hicieron 3 de 20 repeticiones" in answer
     assert is_up(payments)
+
+
+SLOW_STOP = """
+import http.server, os, signal, sys, threading
+signal.signal(signal.SIGTERM, lambda *_: threading.Timer(2, os._exit, [0]).start())
+http.server.HTTPServer(("127.0.0.1", int(sys.argv[1])), http.server.SimpleHTTPRequestHandler).serve_forever()
+"""
+
+
+@pytest.mark.parametrize("key", ["confirm_url = '{url}'", "[[process]]\nname = 'web'\npid_file = 'web.pid'"])
+def test_a_graceful_shutdown_does_not_count_against_the_monitor(tmp_path, key):
+    port = free_port()
+    url = f"http://127.0.0.1:{port}/"
+    with subprocess.Popen([sys.executable, "-c", SLOW_STOP, str(port)], cwd=tmp_path) as server:
+        try:
+            wait_until(lambda: is_up(url), 60)
+            (tmp_path / "web.pid").write_text(str(server.pid))
+            (tmp_path / "monitor.py").write_text(
+                "import socket, time\nwhile True:\n    time.sleep(0.1)\n"
+                f"    print('DOWN' if socket.socket().connect_ex(('127.0.0.1', {port})) else 'UP', flush=True)\n"
+            )
+            (tmp_path / "slow.py").write_text(SLOW_STOP)
+            undo = f"'{sys.executable}' slow.py {port} >/dev/null 2>&1 & echo $! > web.pid"
+            (tmp_path / "experiment.toml").write_text(
+                f"[monitor]\ncommand = \"'{sys.executable}' monitor.py\"\ndown = 'DOWN'\nup = 'UP'\nperiod = 0.1\n"
+                f"[[fault]]\nname = 'stop'\ninject = 'kill $(cat web.pid)'\nundo = {json.dumps(undo)}\n"
+                + key.format(url=url)
+            )
+            words = ("--experiment", str(tmp_path / "experiment.toml"), "--require", "detection_p95<1500ms")
+            code, output = experimento(tmp_path, "faults", "run", "stop", *words, "--repeat", "2")
+        finally:
+            server.kill()
+            with suppress(psutil.Error):
+                psutil.Process(int((tmp_path / "web.pid").read_text())).kill()
+
+    assert code == Exit.INCONCLUSIVE, output
+    assert "no dice de qué lado del límite" in " ".join(output.split())

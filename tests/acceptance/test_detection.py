@@ -253,7 +253,7 @@ def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tac
         "--rate",
         10,
         "--duration",
-        "8s",
+        "12s",
         "--require",
         "masked>=50%",
     )

@@ -151,3 +151,11 @@ def test_injections_that_broke_nothing_do_not_dilute_the_one_that_did():
 def test_the_alarms_of_a_monitor_that_flaps_show_nothing():
     assert list_verdicts(repeat([True, False] * 4, false_alarms=2), "service>=99%") == ["met"]
     assert list_verdicts(repeat([True, False] * 4, false_alarms=60), "service>=99%") == ["inconclusive"]
+
+
+@pytest.mark.parametrize(("is_outlived", "verdict"), [(False, "not_met"), (True, "inconclusive")])
+def test_a_process_that_outlives_the_timeout_makes_no_miss(is_outlived, verdict):
+    run = repeat([False] * 2, signs=[0, 1])
+    for repetition in run.observations["repetitions"]:
+        repetition["failure"] |= {"late": repetition["recovery"]["end"], **({"outlived": True} if is_outlived else {})}
+    assert list_verdicts(replace(run), "misses==0") == [verdict]
