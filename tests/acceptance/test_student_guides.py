@@ -22,7 +22,7 @@ def replicas(page: Page) -> Iterator[None]:
     """Give the example its five ports, and stop its services afterwards."""
     if not page.is_written:
         page.ports = {**page.ports, 5200: consecutive_ports(5)[0]}
-    page.ports = {**page.ports, 5202: page.ports[5200] + 2}
+    page.ports = {**page.ports, 5202: page.ports[5200] + 2, 5203: page.ports[5200] + 3}
     page.project.env["PORT"] = str(page.ports[5200])
     yield
     stop = ["python", "examples/replicas/replicas.py", "stop"]
