@@ -193,7 +193,7 @@ class DiagnosisReport:
             return bool(self.overlap_rows)
         if not table.errors:
             return len(self.crash_rows) > 1
-        has_omissions = any(fact.code in (*NO_WEB_ERRORS, "uninjectable") for fact in self.unexamined)
+        has_omissions = any(fact.code in (*NO_WEB_ERRORS, "uninjectable", "forestalled") for fact in self.unexamined)
         tried_tasks = {row.point.task for row in self.error_rows}
         return table.task in tried_tasks if has_omissions else bool(tried_tasks)
 

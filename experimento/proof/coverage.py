@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import click
 
-from celery_accounting.effects.record import Effect
+from celery_accounting.effects.record import Effect, EffectKind
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
@@ -15,6 +15,7 @@ from experimento.processes.services import find_services
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import can_be_high
 from experimento.proof.model.points import CrashPoint, name_effect
+from experimento.proof.model.recording import list_effects, select_outside_tasks
 from experimento.proof.observe.follower import CrashPlan, Follower
 from experimento.proof.results import ProofRequest, ProofResults
 from experimento.system.file.scaffold import format_toml_value
@@ -132,7 +133,10 @@ def note_trailing_effects(follower: Follower, results: ProofResults) -> None:
     The web server's effects get a note, since its crash would lose them. Others are only listed as unexamined.
     """
     source_lines_by_service: dict[str, list[str]] = {}
+    view_inserts = _find_view_inserts(results)
     for name, effect in follower.trailing.list_effects(follower.usual, follower.web):
+        if effect.site in view_inserts:
+            continue
         if name == follower.web:
             results.add_note_once(_describe_late_effect(effect))
         else:
@@ -142,6 +146,23 @@ def note_trailing_effects(follower: Follower, results: ProofResults) -> None:
     for name, lines in source_lines_by_service.items():
         distinct_lines = ", ".join(dict.fromkeys(lines))
         results.unexamined.append(Fact.of("other_process", name=name, lines=distinct_lines))
+
+
+def _find_view_inserts(results: ProofResults) -> set[str]:
+    """Return the sites at which a view wrote, before its response, in a table to which its tasks usually add.
+
+    A view's `get_or_create` does so only if it comes before its task, and then it was compared.
+    """
+    if results.usual is None:
+        return set()
+    tables = results.usual.web_profile.task_tables
+    sites = set()
+    for observation in filter(None, (trial.observation for trial in results.trials.values())):
+        early = observation.operations[: observation.operations_before_response]
+        marked = [operation for operation in observation.operations if operation.is_marked]
+        effects = list_effects(select_outside_tasks([*early, *marked]))
+        sites |= {effect.site for effect in effects if effect.kind is EffectKind.SQL and effect.target in tables}
+    return sites
 
 
 def list_service_names(system: System) -> list[str]:

@@ -192,6 +192,7 @@ class TrialLoop:
         self._progress_line.add(f"{label} {format_point(point)}:")
         try:
             row = self._make_crash(crasher, point)
+            self._check_reachable(point)
         except NotInjectable as exc:
             results.impossible_points.add(point)
             self._progress_line.end(_("no se puede provocar") if exc.limit else _("no hay respuesta que perder"))
@@ -205,6 +206,12 @@ class TrialLoop:
         if follow_up and not row.breaks_later_requests:
             results.points.insert(results.points.index(point) + 1, follow_up)
             self._add_rows(crasher, follow_up, label)
+
+    def _check_reachable(self, point: CrashPoint) -> None:
+        """Raise NotInjectable if every request found the point's row already there, as a `get_or_create` may."""
+        if point.effect and point in self._context.forestalled:
+            del self._results.trials[point]
+            raise NotInjectable(Fact.of("forestalled", where=point.effect.where))
 
     @contextmanager
     def _watch_for_sweeper(self) -> Iterator[None]:

@@ -39,3 +39,22 @@ def test_a_write_is_missing_only_if_its_row_ends_otherwise(races, view, option, 
     assert reported == {row.point: races.read_state(row.request) != "done" for row in rows}, races.output
     assert rows
     assert any(reported.values()) is is_harmful
+    if not is_harmful:
+        assert "late_web" not in {note.code for note in races.report.notes}, races.output
+        assert all(row.was_made for row in races.report.crashes if row.point.task), races.output
+
+
+@slow
+@pytest.mark.parametrize("order", ["task_first", "view_first", "by_turns"])
+def test_a_view_and_a_task_that_both_get_or_create_an_order_pass(races, order):
+    code = races.diagnose_view(f"finish-{order}", "--prove")
+
+    rows = [row for row in races.report.crashes if row.request]
+    unfinished = {row.point for row in rows if races.read_state(row.request) != "done"}
+    assert unfinished == {row.point for row in rows if has_missing(row.effects)}, races.output
+    assert all(point.is_permanent for point in unfinished)  # the task gave up
+    assert code == 0, races.output
+    assert "ignore_effects" not in races.output
+    assert "unknown state" not in races.output
+    if order == "task_first":  # the task is held for its error, so it always finds the view's row
+        assert "forestalled" in {fact.code for fact in races.report.unexamined}

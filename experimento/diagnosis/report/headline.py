@@ -98,7 +98,7 @@ def _list_exclusions(report: DiagnosisReport, findings: Sequence[RankedFinding])
         yield ngettext("se omitió {n} fallo raro", "se omitieron {n} fallos raros", omitted, n=count(omitted))
 
     unexamined = {fact.code for fact in report.unexamined}
-    if "uninjectable" in unexamined:  # "an effect could not be made to fail"
+    if unexamined & {"uninjectable", "forestalled"}:  # "an effect could not be made to fail"
         yield _("algún efecto no se pudo hacer fallar")
     if report.is_proved and choose_exit_code(report) is Exit.MET:  # its verdict names the kinds of fault
         return

@@ -118,6 +118,9 @@ SENTENCES = {
         "`X-Celery-Accounting-Fault`."
     ),
     "uninjectable": N_("Los errores de los efectos que el agente no puede hacer fallar: {lines}."),
+    "forestalled": N_(
+        "Los fallos en la escritura de `{where}`: otra parte de la petición se adelantó a crear su fila."
+    ),
     EARLY_WRITES: N_(
         "Si la petición encontró trabajo: escribió en {effects} antes de buscar otros datos, y después no cambió nada. "
         "Si eso es todo su trabajo, no falta nada."

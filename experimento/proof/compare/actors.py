@@ -59,7 +59,7 @@ class Actors:
             self._follow_marks()
         else:
             self._tell_clients_apart()
-            self._add_early_inserts()
+        self._add_unusual_inserts()
 
     def presume_namesakes(self, names: Collection[str]) -> None:
         """Count as the request's the new tasks with these names, if a relay may have published them for it.
@@ -139,17 +139,26 @@ class Actors:
             if operation.has_ended:
                 counts.update(sites)
 
-    def _add_early_inserts(self) -> None:
-        """Count as the view's an unusual insert before its response, in a table to which its tasks usually add.
+    def _add_unusual_inserts(self) -> None:
+        """Find the party of a view's unusual insert, in a table to which its tasks usually add.
 
-        A view's `get_or_create` leaves no record in a request whose task came first.
+        A view's `get_or_create` leaves no record in a request whose task came first. Such an insert is the request's if
+        it precedes the response, and otherwise that of the client whom its process has begun to serve.
         """
-        operations = self._observation.operations
+        observation = self._observation
+        operations = observation.operations
         servers = {operations[position].process for position, party in self._web_parties.items() if party is Party.OWN}
-        for position, operation in enumerate(operations[: self._observation.operations_before_response]):
+        latest_parties: dict[str, Party] = {}  # by process
+        for position, operation in enumerate(operations):
             tables = {effect.target for effect in operation.effects if effect.kind is EffectKind.SQL}
-            if not operation.task and operation.process in servers and not tables.isdisjoint(self._web.task_tables):
-                self._web_parties.setdefault(position, Party.OWN)
+            if position in self._web_parties:
+                latest_parties[operation.process] = self._web_parties[position]
+            elif not (operation.task or tables.isdisjoint(self._web.task_tables)):
+                is_early = position < observation.operations_before_response and not observation.is_marked
+                if is_early and operation.process in servers:
+                    self._web_parties[position] = Party.OWN
+                elif latest_parties.get(operation.process) is Party.CLIENT:
+                    self._web_parties[position] = Party.CLIENT
 
     def _find_party(self, task: str) -> Party:
         if task in self._own_tasks:

@@ -11,7 +11,7 @@ from operator import and_
 
 from celery_accounting.effects.digests import NULL
 from experimento.proof.compare.row_history import RequestRows, RowHistory
-from experimento.proof.model.recording import Site
+from experimento.proof.model.recording import Recording, Site
 
 
 def find_exchanged_tables(
@@ -25,6 +25,28 @@ def find_exchanged_tables(
         if _has_other_creator(rows, usual, repeated_sites) and _end_alike(rows, usual):
             tables.add(table)
     return tables
+
+
+def differs_only_in_creators(baselines: Sequence[Recording], other: Recording) -> bool:
+    """Return whether a request's effects differ from the baselines' only by who added some rows that end as usual."""
+    usual_rows = [RequestRows(baseline.effects, unread=()) for baseline in baselines]
+    tables = find_exchanged_tables(usual_rows, RequestRows(other.effects, unread=()), repeated_sites=())
+
+    def count_other_sites(recording: Recording) -> Counter[Site]:
+        effects = [owned for owned in recording.effects if owned.effect.target not in tables]
+        return Recording(effects).count_sites()
+
+    return count_other_sites(baselines[-1]) == count_other_sites(other)
+
+
+def was_forestalled(call: str, baselines: Sequence[Recording], request: Recording) -> bool:
+    """Return whether a request lacks the site `call` because another task or the view added its rows this time."""
+    if any(owned.effect.site == call for owned in request.effects):
+        return False
+    usual_rows = [RequestRows(baseline.effects, unread=()) for baseline in baselines]
+    tables = {row.table for row in usual_rows[-1].histories if any(site.call == call for site in row.sites)}
+    exchanged_tables = find_exchanged_tables(usual_rows, RequestRows(request.effects, unread=()), repeated_sites=())
+    return bool(tables) and tables <= exchanged_tables
 
 
 def has_varying_data(baselines: Sequence[RequestRows], table: str) -> bool:

@@ -55,6 +55,7 @@ class _Tries:
 
     began: float  # monotonic time
     misses: int = 0  # those that did not get to the point, although no task failed
+    forestalled: int = 0  # those among them in which another task or the view had added the point's row
     repeats: int = 0  # those that were crashed
     uncrashed: list[UncrashedRequest] = field(default_factory=list)
     why: str = ""  # what became of the last one
@@ -71,6 +72,8 @@ class CrashContext:
     tolerated_hold: float  # seconds for which a message may be held without harm
     # The name and call of each task that the witnesses do not cover: they were satisfied before it ran.
     unwitnessed: set[tuple[str, int]] = field(default_factory=set)
+    # The points that no request got to, only because another task or the view had added their row.
+    forestalled: set[CrashPoint] = field(default_factory=set)
     relays: RelaySearch = field(default_factory=RelaySearch)
     shares_trials: bool = False  # a point is skipped if an earlier trial stands in for it
     shared_deploys: Mapping[CrashPoint, CrashPoint] = field(default_factory=dict)  # the planned stand-in of each
@@ -134,6 +137,8 @@ class Crasher(ABC):
                 return evidence
             if tries.misses == self.max_misses:
                 break
+        if tries.forestalled == self.max_misses:
+            self._context.forestalled.add(point)
         blame_on_proof(tries.uncrashed)  # what happens every time at one point may come from its pause
         return Evidence(Crash(point), why=tries.why, seconds=time.monotonic() - tries.began)
 
@@ -205,8 +210,12 @@ class Crasher(ABC):
                 return
         if isinstance(miss, Unrecorded):
             self._follower.damage.note_abandoned(probe)
-        else:
-            tries.misses += 1
+            return
+        tries.misses += 1
+        watcher = self._follower.watcher
+        if watcher and point.effect and watcher.was_forestalled(probe, point.effect):
+            tries.forestalled += 1
+            self._follower.damage.note(probe, None)
 
     def _list_failures(self, probe: Probe) -> list[Event]:
         """Return the failures of a request's tasks so far, apart from those that every request may have."""

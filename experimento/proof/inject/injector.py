@@ -15,14 +15,13 @@ from experimento.processes.services import find_services
 from experimento.proof.compare.request import ObservedRequest
 from experimento.proof.inject.crasher import CrashContext, Crasher, CrashRequest, NotInjectable
 from experimento.proof.model.evidence import Crash, Evidence
-from experimento.proof.model.points import CrashPoint, Doubt, NextEffect, has_missing, name_effect
+from experimento.proof.model.points import CrashPoint, Doubt, NextEffect, has_missing
 from experimento.proof.model.recording import list_effects
 from experimento.proof.model.row import CrashRow
 from experimento.proof.observe.effects import EffectWatcher
 from experimento.proof.observe.follower import Follower
 from experimento.proof.observe.probe import CONFIRMATION, Probe
 from experimento.proof.observe.sending import Missed
-from experimento.system.file.scaffold import format_toml_value
 
 _OTHER_CLIENTS = N_(
     "hay otros clientes, y sus tareas no se distinguen de las de esta petición. Detenga ese tráfico y repita la prueba"
@@ -48,10 +47,7 @@ class ErrorInjector(Crasher):
         if FaultEventKind.INJECTED in kinds:
             return
         if FaultEventKind.UNSUPPORTED not in kinds:
-            effect = cast("NextEffect", point.effect)
-            entry = format_toml_value(name_effect(effect.kind, effect.target))
-            message = N_("la petición no llegó a este efecto; si solo ocurre a veces, ponga en `[app]` `{line}`")
-            raise Missed(_(message, line=f"ignore_effects = [{entry}]"))
+            raise Missed(_("la petición no llegó a este efecto"))
         if point.fault is Fault.ANSWER_LOST:  # SQLite, for example, has no answer to lose
             raise NotInjectable(None)
         line = f"`{cast('NextEffect', point.effect).where}`"

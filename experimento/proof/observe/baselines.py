@@ -3,6 +3,7 @@
 from collections import Counter
 from typing import NamedTuple
 
+from experimento.proof.compare.row_creators import differs_only_in_creators
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.model.recording import list_publications
 from experimento.proof.observe.probe import Probe
@@ -51,10 +52,20 @@ class BaselineSearch:
         return previous.baseline.recording.count_sites() == last.baseline.recording.count_sites()
 
     def choose_baselines(self) -> list[RecordedRequest]:
-        """Return the matching pair, or else all the usable requests, or else the last request."""
+        """Return a matching pair, or else all the usable requests, or else the last request."""
         if self.has_matching_pair:
             return self._usable[-2:]
-        return self._usable or self._recorded[-1:]
+        return self._find_pair_among_turns() or self._usable or self._recorded[-1:]
+
+    def _find_pair_among_turns(self) -> list[RecordedRequest]:
+        """Return the last request and an equal one, if a view and its task only take turns at adding some rows."""
+        recordings = [request.baseline.recording for request in self._usable]
+        sites = [recording.count_sites() for recording in recordings]
+        pair = [index for index, counts in enumerate(sites) if counts == sites[-1]][-2:]
+        usual = [recordings[index] for index in pair]
+        if len(pair) == 2 and all(differs_only_in_creators(usual, recording) for recording in recordings):
+            return [self._usable[index] for index in pair]
+        return []
 
     def _has_overlap(self, request: RecordedRequest) -> bool:
         """Return whether another client's request seems to overlap this one: it begins twice, and has extra tasks."""

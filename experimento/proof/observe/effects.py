@@ -17,11 +17,12 @@ from experimento.journal.worker_records import list_beat_processes
 from experimento.proof.compare.actors import Party
 from experimento.proof.compare.content import mentions_new_failure
 from experimento.proof.compare.request import ObservedRequest
+from experimento.proof.compare.row_creators import was_forestalled
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.gaps import GapFinder
 from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.names import Guess
-from experimento.proof.model.points import Deviation, EffectDifference, has_missing
+from experimento.proof.model.points import Deviation, EffectDifference, NextEffect, has_missing
 from experimento.proof.model.recording import list_effects, list_publications, select_outside_tasks
 from experimento.proof.observe.leftovers import Leftovers
 from experimento.proof.observe.probe import CONFIRMATION, Probe
@@ -79,6 +80,12 @@ class EffectWatcher:
     def list_differences(self, probe: Probe, crash: Crash, deviation: Deviation) -> list[EffectDifference]:
         differences = self._select_request(probe, with_relayed=False).compare(crash)
         return [difference for difference in differences if difference.deviation is deviation]
+
+    def was_forestalled(self, probe: Probe, effect: NextEffect) -> bool:
+        """Return whether a request ended as usual without a write, since another of its parts had added that row."""
+        request = self._select_request(probe, with_relayed=False)
+        is_forestalled = was_forestalled(effect.site, self.usual.reference.recordings, request.recording)
+        return is_forestalled and not request.compare(NO_CRASH)
 
     def list_expiring_keys(self, probe: Probe) -> list[ClockEvent]:
         """Return the keys in Redis that a request has given an expiry so far."""

@@ -66,6 +66,7 @@ id = {{ json = "/id" }}
 [[process]]
 name = "web"
 pid_file = "web.pid"
+{web_keys}
 [[process]]
 name = "worker"
 pid_file = "worker.pid"
@@ -79,6 +80,7 @@ class Races(CrashedApp):
         self._sinks = sinks
         self._kill_keys = ""
         self._web_port = 0
+        self._web_command = ""
         self.views_module = "tests.support.races.views"
         urls = {"sqlite": f"sqlite:///{folder}/app.db", "postgresql": url.replace("postgresql", "postgresql+psycopg")}
         self._engines = {
@@ -110,7 +112,7 @@ class Races(CrashedApp):
         wait_until(lambda: any(worker.queues for worker in self.list_workers()), 60, step=0.1)
 
     def allow_kills(self, worker_keys=""):
-        """Say in the next experiment files how to start the worker and the broker."""
+        """Say in the next experiment files how to start the worker, the web server and the broker."""
         self._kill_keys = f"{worker_keys}start = {json.dumps(self.worker_command)}\n{self._broker_table}"
 
     def overlap(self, case, *options, every="60s"):
@@ -133,9 +135,11 @@ class Races(CrashedApp):
         if not self._web_port:
             self._web_port = free_port()
             server = f"-m flask --app {self.views_module}:web run --port {self._web_port} >>web.log 2>&1"
-            self.run(f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(server, 'web.pid')}")
+            self._web_command = f"export CELERY_ACCOUNTING_PAUSES=1; {forks.make_start(server, 'web.pid')}"
+            self.run(self._web_command)
             wait_until(lambda: is_listening(self._web_port), 60)
-        text = _VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view)
+        web_keys = f"start = {json.dumps(self._web_command)}" if self._kill_keys else ""
+        text = _VIEW_EXPERIMENT.format(broker=self.broker, port=self._web_port, view=view, web_keys=web_keys)
         return self._diagnose_file(text + self._kill_keys, options)
 
     def _diagnose_file(self, text, options):

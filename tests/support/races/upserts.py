@@ -1,5 +1,6 @@
 """Views that create one order together with their task. Whichever of the two comes first, it should end `done`."""
 
+import itertools
 import time
 from contextlib import suppress
 from functools import partial
@@ -44,6 +45,21 @@ def create_or_forget(write, job, delay, hold):
         write_order(write, job, "done", delay, hold)
 
 
+@app.task(name="finish", autoretry_for=(Exception,), max_retries=5, retry_backoff=True)
+def finish(job, delay):
+    time.sleep(delay)
+    Order.objects.get_or_create(id=job)
+    Order.objects.filter(id=job).update(state="done")
+
+
+def open_order(turns, job):
+    """Publish `finish` and create its order. `turns` yields the delays of the task and of the view."""
+    task_delay, view_delay = next(turns)
+    finish.delay(job, task_delay)
+    time.sleep(view_delay)
+    Order.objects.get_or_create(id=job)
+
+
 def serve(write, task, times, state, job):
     task_times, view_times = times
     task.delay(write, job, *task_times)
@@ -55,6 +71,10 @@ TIMES = {  # the delay and the hold of the task, and those of the view
     "view_holds": ((0.2, 0), (0, 0.5)),
     "task_first": ((0, 0), (0.4, 0)),
 }
+_TASK_FIRST, _VIEW_FIRST = (0, 0.4), (0.3, 0)
+VIEWS["finish-task_first"] = partial(open_order, itertools.repeat(_TASK_FIRST))
+VIEWS["finish-view_first"] = partial(open_order, itertools.repeat(_VIEW_FIRST))
+VIEWS["finish-by_turns"] = partial(open_order, itertools.cycle([_TASK_FIRST, _VIEW_FIRST]))
 for write in WRITES:
     for order, times in TIMES.items():
         VIEWS[f"{write}-{order}"] = partial(serve, write, create, times, "done")
