@@ -44,7 +44,8 @@ class SignWatch:
         self._ports = set(list_listeners())  # from before the run
         self._servers = _find_servers(self._ports)
         self._neighbours = self._list_neighbours()
-        self._restless: set[bool] = set()  # True: a neighbour has ended without an injection; False: any server has
+        self._has_churn = False  # servers have come or gone without an injection
+        self._has_neighbour_churn = False  # a neighbour was among those that went
         self._delay = 0
         self._is_over = threading.Event()
         self._declared: list[psutil.Process] = []  # of the `[[process]]` tables
@@ -58,14 +59,13 @@ class SignWatch:
         """Note what is running. The signs go to the run in `folder`, if the experiment has one."""
         self._is_over.set()
         if self._injection < 0:
-            self._restless = {server in self._neighbours for server in self._list_servers() if _has_ended(server)}
-            has_churn = self._restless or list_listeners().keys() != self._ports
+            ended = set(filter(_has_ended, self._list_servers()))
+            self._has_neighbour_churn = not ended.isdisjoint(self._neighbours)
+            self._has_churn = bool(ended) or list_listeners().keys() != self._ports
         else:  # an undo has restarted some. The first injection has a planned time, which a search would delay
             self._servers = _find_servers(self._ports)
             self._neighbours = self._list_neighbours()
-            has_churn = self._servers.keys() != self._ports
-        if has_churn:
-            self._restless.add(False)
+            self._has_churn |= self._servers.keys() != self._ports
         if self._has_new_alarm():  # with no fault, so its next one may be false too
             self._observer = None
         self._injection += 1
@@ -109,7 +109,7 @@ class SignWatch:
             return
         for port in self._servers.keys() - list_listeners().keys():
             servers = self._servers[port]
-            if all(map(self._is_settled, servers)) if servers else not self._restless:
+            if all(map(self._is_settled, servers)) if servers else not self._has_churn:
                 self._emptied_ports.add(port)
 
     def after_undo(self) -> None:
@@ -139,7 +139,7 @@ class SignWatch:
 
     def _is_settled(self, server: psutil.Process) -> bool:
         """Return whether no server like this one has ended unprovoked."""
-        return (server in self._neighbours) not in self._restless
+        return not (self._has_neighbour_churn if server in self._neighbours else self._has_churn)
 
     def _time_end(self, mortal: list[psutil.Process], injected: float, is_over: threading.Event) -> None:
         while mortal and not is_over.wait(_POLL):
