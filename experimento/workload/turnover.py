@@ -2,8 +2,8 @@
 
 A balancer in TCP mode picks a replica for each connection, so a load that keeps its connection tests one replica. Two
 other ways fail sound services. Several connections in turn stall a server with one thread, and a connection for each
-request makes the handshakes the load. A connection carries two requests before it is replaced, since some services
-fail only on a reused one.
+request makes the handshakes the load. Some services fail only on a reused connection. So each carries two requests
+before it is replaced, and now and then one lingers for more.
 """
 
 import asyncio
@@ -15,6 +15,10 @@ from comun.http import keep_alive
 from comun.http.connection import Connection
 
 INTERVAL = 50_000  # microseconds of the schedule from one replacement to the next, at least
+_LINGER_PERIOD = 13  # replacements; a prime, so that a balancer that goes round gives each replica such a connection
+_FEWEST_LINGERING, _MOST_LINGERING = 3, 16  # requests of such a connection
+_LINGER_SHARE = 0.1  # of the requests so far, so that one replica does not outweigh the others in a short load
+_LINGER_TIME = 2_000_000  # microseconds for which it may hold up all replacements, and so hide a dead replica
 # A handshake has stalled if it takes this much longer than the fastest one.
 _STALL_FACTOR = 1.25
 _STALL_MARGIN = 0.005  # seconds
@@ -43,6 +47,8 @@ class Turnover:
         self._fastest_response = inf
         self._in_flight: set[Connection] = set()
         self._due: set[Connection] = set()  # their turn came with their first request
+        self._replacements = _LINGER_PERIOD // 2  # an early one lingers, for the sake of short loads
+        self._lingering: set[Connection] = set()
         self._closed: set[Connection] = set()  # by the load, and not opened again
         self._since_turn = 0  # requests
         self._requests = 0
@@ -68,6 +74,7 @@ class Turnover:
         if not connection.is_open:
             self._answered.discard(connection)
             self._due.discard(connection)
+            self._lingering.discard(connection)
         self._in_flight.add(connection)
         is_replacement = connection in self._closed
         self._closed.discard(connection)
@@ -91,11 +98,21 @@ class Turnover:
         self._fastest_response = min(self._fastest_response, now - turn.sent)
         if turn.is_last:
             self._due.add(connection)
-        is_spent = connection in self._due and not connection.awaits_reuse
+        is_spent = connection in self._due and not connection.awaits_reuse and not self._lingers(connection, now)
         if is_spent or await self._must_give_way(now):
             self._latest_close = now
             self._closed.add(connection)
             await connection.close()
+
+    def _lingers(self, connection: Connection, now: int) -> bool:
+        """Return whether a connection whose turn has come carries another request all the same."""
+        if connection not in self._lingering:
+            self._replacements += 1
+            if self._replacements % _LINGER_PERIOD:
+                return False
+            self._lingering.add(connection)
+        length = min(max(_FEWEST_LINGERING, _LINGER_SHARE * self._requests), _MOST_LINGERING)
+        return connection.responses < length and now - self._latest_close < _LINGER_TIME
 
     async def _must_give_way(self, now: int) -> bool:
         """Return whether to close an idle connection, because a server with one thread seems to keep others waiting.

@@ -185,7 +185,7 @@ def make_limiting_handler(log, admitted, refusal):
 @pytest.mark.parametrize(("rate", "refusal"), [(20, "reset"), (40, "reset"), (40, "429")])
 def test_a_load_whose_new_connections_failed_names_the_option(experiment, capsys, rate, refusal):
     log = []
-    with serving("ok", make_limiting_handler(log, 8, refusal)) as server:
+    with serving("ok", make_limiting_handler(log, 7, refusal)) as server:
         experiment.describe(server.url)
         code = experiment.run(load.command, f"--rate {rate}/s --duration 1s")
     assert code == Exit.NOT_MET

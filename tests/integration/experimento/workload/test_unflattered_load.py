@@ -72,6 +72,48 @@ def test_each_replica_behind_a_tcp_balancer_gets_its_share(run_load):
     assert f"Conexiones: {summary['run']['plan']['connections']}\n" in render(summary, "text")
 
 
+@pytest.mark.extended
+@pytest.mark.parametrize(("first_failing", "seconds_per_request"), [(2, 0), (3, 0), (10, 0), (3, 0.2)])
+def test_a_service_that_fails_late_on_a_connection_is_not_met(run_load, first_failing, seconds_per_request):
+    statuses = []
+
+    class Tiring(Handler):
+        carried = 0
+
+        def do_GET(self):
+            self.carried += 1
+            time.sleep(seconds_per_request)
+            statuses.append(status := 500 if self.carried >= first_failing else 200)
+            self.wfile.write(response(b"{}", status=status))
+
+    with serving("ok", Tiring) as server:
+        summary = run_load(server.url, OpenModel(20, 20), requirement="service>=99%")
+    assert (summary["verdict"], summary["requests"]["refused"]) == ("not_met", statuses.count(500))
+
+
+@pytest.mark.parametrize(("rate", "lengths"), [(20, {2, 16}), (2, {2, 4}), (400, {20})])
+def test_some_connections_last_longer_but_hold_up_the_others_for_two_seconds_at_most(rate, lengths):
+    carried = []
+
+    class Counting:
+        responses, handshake, opened = 0, 0.0, 1
+        is_open = property(lambda self: self.responses > 0)
+        awaits_reuse = property(lambda self: self.responses == 1)
+
+        async def close(self):
+            carried.append(self.responses)
+            self.responses = 0
+
+    async def load(turnover, connection):
+        for now in OpenModel(rate, 600 / rate).offsets():
+            turn = turnover.begin(connection, now, now)
+            connection.responses += 1
+            await turnover.end(connection, turn, now + 1)
+
+    asyncio.run(load(Turnover(), Counting()))
+    assert set(carried[-26:]) == lengths
+
+
 def test_a_replica_whose_connections_carry_few_requests_allows_no_pass(run_load):
     log = []
     with serving("ok", make_replicas(log, "500 and close")) as balancer:
