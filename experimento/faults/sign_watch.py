@@ -3,7 +3,8 @@
 Nothing here sends a request or a signal. `judgement/fault_signs.py` adds what the load's own requests show.
 
 A server that has nothing to do with the system may end or restart at any time. So its end is a sign only with two of
-these three: it came at once, servers like it do not end unprovoked, and `undo` brought its port back.
+these three: it came at once, servers like it do not end unprovoked, and `undo` brought its port back. For a server that
+nobody uses, "at once" means with `inject` itself.
 """
 
 import threading
@@ -18,7 +19,7 @@ from comun.errors import SuiteError
 from experimento.faults.observers import MonitorView, ReportedState
 from experimento.faults.observers.observer import StateObserver
 from experimento.processes.find import is_table_running
-from experimento.processes.machine import DENIED, list_listeners, list_serving_processes
+from experimento.processes.machine import DENIED, list_listeners, list_serving_processes, list_used_ports
 from experimento.processes.pids import find_main_pids
 from experimento.processes.waiting import wait_until
 from experimento.runs import detection
@@ -28,6 +29,7 @@ from experimento.system.file.schema import Process
 from experimento.system.reading import System
 
 _AT_ONCE = 0.25  # seconds after `inject` has returned, for a signal to take effect
+_WITH_INJECT = 0.05  # the same, for a signal that ends its process on the spot
 _POLL = 0.05  # seconds
 _RETURN = 5.0  # seconds after `undo` for a port to be open again
 
@@ -88,7 +90,11 @@ class SignWatch:
         self._emptied_ports = set()
         self._is_over = threading.Event()
         mortal = [*self._declared, *filter(self._is_settled, self._list_servers())]
-        if wait_until(lambda: self._check_processes(mortal), _AT_ONCE) or self._check_containers():
+        if wait_until(lambda: self._check_processes(mortal), _WITH_INJECT):
+            return
+        idle = self._list_idle_servers()
+        in_use = [process for process in mortal if process in self._declared or process not in idle]
+        if wait_until(lambda: self._check_processes(in_use), _AT_ONCE) or self._check_containers():
             return
         open_ports = list_listeners()
         for port, servers in self._servers.items():
@@ -127,6 +133,10 @@ class SignWatch:
 
     def _list_servers(self) -> list[psutil.Process]:
         return [server for servers in self._servers.values() for server in servers]
+
+    def _list_idle_servers(self) -> set[psutil.Process]:
+        used = {server for port in list_used_ports() for server in self._servers.get(port, ())}
+        return set(self._list_servers()) - used
 
     def _list_neighbours(self) -> set[psutil.Process]:
         """Return the servers that work in the experiment's folder. Others' comings and goings say nothing of them."""

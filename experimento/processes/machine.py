@@ -150,6 +150,12 @@ def list_listeners() -> dict[int, set[int]]:
     return listeners
 
 
+def list_used_ports() -> set[int]:
+    """Return the ports at both ends of the TCP connections that are open, or that closed in about the last minute."""
+    connections = [connection for _pid, connection in _list_sockets() if connection.raddr]
+    return {address.port for connection in connections for address in (connection.laddr, connection.raddr)}
+
+
 def list_serving_processes(process: psutil.Process, port: int) -> list[psutil.Process]:
     """Return the workers to which a process has handed its port, or else itself. A reloader serves nobody."""
     with suppress(*DENIED):

@@ -1,6 +1,7 @@
 """Real processes end, stop or carry on around an injection."""
 
 import signal
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack, closing
@@ -13,7 +14,7 @@ from experimento.faults import sign_watch
 from experimento.faults.detection import open_source
 from experimento.faults.sign_watch import SignWatch
 from experimento.faults.target import FaultScope
-from experimento.processes.machine import list_listeners
+from experimento.processes.machine import list_listeners, list_used_ports
 from experimento.runs.detection import read_signs
 from experimento.system.reading import read_system
 from tests.support.waiting import free_port, wait_until
@@ -74,6 +75,7 @@ def machine(tmp_path, monkeypatch):
         machine = Machine(tmp_path, stack)
         monkeypatch.setattr(sign_watch, "_RETURN", 0)
         monkeypatch.setattr(sign_watch, "_AT_ONCE", 0)
+        monkeypatch.setattr(sign_watch, "_WITH_INJECT", 0)
         monkeypatch.setattr(
             sign_watch,
             "list_listeners",
@@ -103,6 +105,24 @@ def test_each_server_that_ends_at_once_is_a_sign_also_after_a_restart(machine):
     machine.inject(watch, lambda: kill(first))
     second, _server = machine.start(first.port)
     assert machine.inject(watch, lambda: kill(second)) == ["ended", "ended"]
+
+
+@pytest.mark.parametrize(
+    ("has_client", "comes_back", "signs"), [(False, False, []), (True, False, ["ended"]), (False, True, ["port"])]
+)
+def test_a_server_that_ends_just_after_the_injection_needs_a_client_or_a_restart(
+    machine, monkeypatch, has_client, comes_back, signs
+):
+    top, _server = machine.start()
+
+    def end_after_listing():
+        ports = list_used_ports()
+        kill(top)
+        return ports
+
+    monkeypatch.setattr(sign_watch, "list_used_ports", end_after_listing)
+    with socket.create_connection(("127.0.0.1", top.port)) if has_client else ExitStack():
+        assert machine.inject(machine.watch(), undo=lambda: comes_back and machine.start(top.port)) == signs
 
 
 def test_a_suspended_server_is_a_sign(machine):
