@@ -25,6 +25,11 @@ _SHORTEST_TOKEN = 16  # characters
 _JOB_REPORTS = {"start": "start", "fail": "fail", "log": "log", "true": "0", "false": "fail"}
 LONGEST_HOST = 255 + len(":65535")  # characters; a longer Host header is invalid and must not be cached
 OPEN_PREFIX = "/health/"  # health probes need no token
+_PROXY_HEADERS = ("HTTP_FORWARDED", "HTTP_X_FORWARDED_FOR", "HTTP_X_REAL_IP")
+_ONLY_LOCAL = N_(
+    "El monitor solo atiende a esta máquina, y sin proxy. Para admitir a otros clientes, defina MONITOR_TOKEN, "
+    "o MONITOR_ALLOW_PUBLIC=sí si debe estar abierto a todos."
+)
 _ONLY_FROM_PANEL = N_("Solo la página del propio monitor inicia o detiene ejecuciones.")
 _ADD_OWN_SITE = N_("Si la página es suya, como tras un proxy que cambia Host, añada su nombre a MONITOR_HOSTS.")
 _ADD_FRONT_END = N_("Si la página es suya, añada {host} a MONITOR_HOSTS.")
@@ -115,8 +120,8 @@ def make_guard(
         if token:
             if not carries_token(token, environ.get("HTTP_AUTHORIZATION")):
                 return Unauthorized(_("Hace falta el token del monitor."), www_authenticate=list(list_challenges()))
-        elif not allow_public and not is_local(environ.get("REMOTE_ADDR")):
-            return Forbidden(_("Sin MONITOR_TOKEN el monitor solo atiende a esta máquina."))
+        elif not allow_public and not is_local(environ):
+            return Forbidden(_(_ONLY_LOCAL))
         return None
 
     return refusal
@@ -315,8 +320,8 @@ def check_may_start_runs(environ: Environ, *, has_token: bool) -> HTTPException 
     origin = environ.get("HTTP_ORIGIN")
     if origin is not None and _is_foreign_page(origin, environ.get("HTTP_HOST", "")):
         return Forbidden(f"{_(_ONLY_FROM_PANEL)} {_(_KEEP_HOST)}")
-    if not has_token and not is_local(environ.get("REMOTE_ADDR")):
-        return Forbidden(_("Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."))
+    if not has_token and not is_local(environ):
+        return Forbidden(_("Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina, y sin proxy."))
     return None
 
 
@@ -325,8 +330,13 @@ def list_challenges() -> Iterable[WWWAuthenticate]:
     yield WWWAuthenticate("basic", {"realm": "monitor", "charset": "UTF-8"})
 
 
+def is_local(environ: Environ) -> bool:
+    """Return whether a request comes from this machine. A proxy's does not, whichever client its headers name."""
+    return environ.keys().isdisjoint(_PROXY_HEADERS) and _is_loopback(environ.get("REMOTE_ADDR"))
+
+
 @lru_cache(1024)  # the guard calls this for every request
-def is_local(address: str | None) -> bool:
+def _is_loopback(address: str | None) -> bool:
     """Return whether a client address is loopback. An empty address means a Unix socket, which is local too."""
     if not address:
         return True

@@ -320,6 +320,12 @@ def test_a_configured_broker_is_used_and_secrets_in_files_stand_in_no_file_of_a_
     assert stat.S_IMODE(told[0].stat().st_mode) == 0o600
 
 
+def test_a_forwarded_request_gets_no_check_and_no_state_without_a_token(suite: Suite) -> None:
+    for path in ("/status", "/api/state", "/heartbeat/backup"):
+        refused = requests.get(suite.url + path, headers={"X-Forwarded-For": "203.0.113.9"}, timeout=60)
+        assert (refused.status_code, "MONITOR_ALLOW_PUBLIC" in refused.text) == (403, True)
+
+
 def test_among_another_projects_variables_and_without_a_server_on_the_path_it_works_with_its_own(
     start_suite: Callable[..., Suite],
 ) -> None:

@@ -91,10 +91,23 @@ def test_health_needs_no_token_and_answers_everyone(token):
     ],
 )
 def test_without_a_token_only_this_machine_gets_an_answer_unless_said_otherwise(address, local):
-    assert is_local(address) is local
     environ = {"REMOTE_ADDR": address}
+    assert is_local(environ) is local
     assert client().get("/status", environ_base=environ).status_code == (200 if local else 403)
     assert client(allow_public=True).get("/status", environ_base=environ).status_code == 200
+
+
+@pytest.mark.parametrize("value", ["203.0.113.9", "127.0.0.1", ""])  # a client can forge what its proxy passes on
+@pytest.mark.parametrize("header", ["Forwarded", "X-Forwarded-For", "X-Real-IP"])
+def test_a_request_that_a_local_proxy_forwarded_is_remote(header, value):
+    forwarded = {header: value}
+    refused = client().get("/status", headers=forwarded)
+    assert refused.status_code == 403
+    assert "MONITOR_TOKEN" in refused.text
+    assert "MONITOR_ALLOW_PUBLIC" in refused.text
+    assert client().get("/health/live", headers=forwarded).status_code == 200
+    assert client(allow_public=True).get("/status", headers=forwarded).status_code == 200
+    assert client(TOKEN).get("/status", headers={**forwarded, "Authorization": f"Bearer {TOKEN}"}).status_code == 200
 
 
 @pytest.mark.parametrize("path", ["/status", "/health/live", "/no-existe"])

@@ -264,7 +264,7 @@ def test_without_a_token_only_this_machine_starts_runs_even_if_others_may_look(
     client, elsewhere = make_client(tmp_path, process, public=True), {"REMOTE_ADDR": "203.0.113.9"}
     assert client.post("/api/runs", json=ORDER, environ_base=elsewhere).status_code == 403
     told = client.get("/api/runs", environ_base=elsewhere).get_json()
-    assert told["refusal"] == "Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina."
+    assert told["refusal"] == "Sin MONITOR_TOKEN solo se inician ejecuciones desde esta misma máquina, y sin proxy."
     assert client.get("/api/runs").get_json()["refusal"] is None
     assert process.done == []
 
