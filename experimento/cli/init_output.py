@@ -1,5 +1,7 @@
 """Print what `init` finds, and write its files."""
 
+import os
+import re
 from contextlib import suppress
 from pathlib import Path
 
@@ -15,6 +17,7 @@ from experimento.discovery.from_curl import DiscoveryRequest
 from experimento.discovery.from_file import vary_file
 from experimento.discovery.reporter import Reporter
 from experimento.output.terminal import echo, make_painter
+from experimento.supervision.provenance import run_git
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 
@@ -63,8 +66,30 @@ def write_experiment(path: Path, text: str) -> None:
 
 
 def write_secrets(path: Path, text: str) -> None:
+    """Write a file that only its owner can read, and that `git add .` leaves out. Raises ConfigurationError."""
+    if run_git(path.parent, "ls-files", "--", f":(literal){path.name}"):
+        message = _("git ya sigue {path}, y publicaría sus secretos. Sáquelo con: git rm --cached {path}", path=path)
+        raise ConfigurationError(message)
+    _add_to_gitignore(path)
     write_file(path, text)
-    echo(_("Los secretos están en {path}, que solo usted puede leer: añádalo a .gitignore.", path=path))
+    echo(_("Los secretos están en {path}, que solo usted puede leer y que git ignora.", path=path))
+
+
+def _add_to_gitignore(path: Path) -> None:
+    """The rule goes beside the file, where it also holds in a repository that is created later."""
+    rule = b"/" + re.sub(rb"[\\*?\[ ]", rb"\\\g<0>", os.fsencode(path.name))
+    gitignore = path.with_name(".gitignore")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        if run_git(path.parent, "check-ignore", "--", path.name):
+            return
+        rules = gitignore.read_bytes() if gitignore.exists() else b""
+        if rules.splitlines()[-1:] != [rule]:
+            separator = b"\n" if rules and not rules.endswith(b"\n") else b""
+            with gitignore.open("ab") as file:
+                file.write(separator + rule + b"\n")
+    except OSError as exc:
+        raise ConfigurationError(describe_error(exc)) from exc
 
 
 def write_file(path: Path, text: str) -> None:
