@@ -18,7 +18,6 @@ from celery_accounting.secret_patterns import (
     is_secret,
     is_secret_field,
 )
-from celery_accounting.shell_passwords import find_shell_passwords
 
 UNKNOWN = "\0"  # stands in a word for what the shell will expand; no real argument has this character
 OPAQUE = re.compile(r"(?=.*\d)(?=.*[a-z])(?=.*[A-Z])[\w+/=-]{24,}|[a-z]{2,4}[_-](?:live|test)?[_-]?\w{24,}")
@@ -106,7 +105,6 @@ def _find_labelled_secrets(text: str) -> Iterator[tuple[int, int]]:
 
 def _find_passwords_in_commands(text: str) -> Iterator[tuple[int, int]]:
     """Yield the spans that a text's commands give to a program that is known to take a password there."""
-    yield from find_shell_passwords(text)
     for command in _PROGRAM_IN_TEXT.finditer(text) if " -" in text else ():
         words = list(_WORD_IN_TEXT.finditer(text, *command.span()))
         for position, start, end in _find_program_passwords([word[0] for word in words]):

@@ -23,6 +23,9 @@ _HARMLESS_VALUE = re.compile(
     r"(?i:true|false|yes|no|on|off|[\d.]{0,5}|(?:rediss?|amqps?|sqlite|db\+sqlite|rpc)://[\w./:-]*)"
     r"|SIG(?:HUP|INT|QUIT|KILL|TERM|USR[12])"  # as in REMAP_SIGTERM=SIGQUIT
 )
+_SERVERS = ("celery", "gunicorn", "uvicorn", "hypercorn", "daphne", "granian", "flask", "waitress-serve")
+_OPTION_NAME = re.compile(r"\A(?:--[a-z][a-z-]*(?:=|\Z)|-[A-Za-z]\Z|(?:worker|beat|runserver)\Z)")  # or a subcommand
+_VARIABLE_ARGUMENT = re.compile(r"(?:--env=|-e)?([A-Z][A-Z\d_]*)=(.*)", re.DOTALL)  # gunicorn's `--env`
 _FROM_OPTIONS = ("CELERY_BROKER_URL", "CELERY_RESULT_BACKEND")
 # Variables that a worker or a server sets for its own children. A new one must not start with them.
 _SET_AT_RUN_TIME = re.compile(
@@ -110,6 +113,21 @@ def _list_arguments() -> list[str]:
 
 
 def _mask_arguments(words: Sequence[str], secrets: Sequence[str]) -> Iterator[str]:
+    """Yield the harmless words of a command, and `***` for the others.
+
+    A server's arguments name modules, queues and addresses. Those of the user's own script may be anything.
+    """
     positions = {secret.position for secret in find_command_secrets(words)}
+    program_position = next((position for position, word in enumerate(words) if not word.startswith("-")), 0)
+    is_server = bool(words) and Path(words[program_position]).stem in _SERVERS
     for position, word in enumerate(words):
-        yield MASK if position in positions or mask_message(word, secrets) != word else word
+        is_secret = position in positions or mask_message(word, secrets) != word
+        is_harmless = position <= program_position or _is_harmless_argument(word, is_server=is_server)
+        yield word if is_harmless and not is_secret else MASK
+
+
+def _is_harmless_argument(word: str, *, is_server: bool) -> bool:
+    if assignment := _VARIABLE_ARGUMENT.fullmatch(word):
+        return is_plain_setting(*assignment.groups())
+    value = _OPTION_NAME.sub("", word)
+    return is_server or is_plain_setting("", value) or value in sys.modules or os.path.exists(value)  # noqa: PTH110

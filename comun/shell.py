@@ -22,11 +22,9 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Any
 
-from celery_accounting.masking import list_secrets
 from comun.config.settings import get_user_environment
 from comun.i18n.language import _
 from comun.quoting import quote_for_cmd
-from comun.secrets import mask
 
 _NO_WINDOW = getattr(subprocess, "CREATE_NO_WINDOW", 0)  # Windows only
 _EXIT_TIMEOUT = 5.0  # seconds for killed processes to disappear
@@ -194,11 +192,6 @@ def kill_descendants(pid: int, *, with_root: bool = True) -> None:
     if sys.platform == "win32":  # there, a process keeps its files and its PID for a moment
         with suppress(psutil.Error):
             psutil.wait_procs(victims, _EXIT_TIMEOUT)
-
-
-def mask_output(output: str) -> str:
-    """Mask a command's output. It inherits variables that no file mentions, so their secrets are masked too."""
-    return mask(output, list_secrets(get_user_environment()))
 
 
 def _default_options(folder: Path | None, detached: bool) -> dict[str, Any]:

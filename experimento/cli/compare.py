@@ -26,7 +26,7 @@ from experimento.comparison.comparability import Aspect
 from experimento.comparison.folder import read_history
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes
 from experimento.comparison.judged import JudgedSides, judge_sides
-from experimento.comparison.page import render_page, shows_commands, summarize_page
+from experimento.comparison.page import render_page, summarize_page
 from experimento.comparison.repetition import MIN_RUNS
 from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
 from experimento.comparison.statements import find_inject_command
@@ -38,7 +38,7 @@ from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
 from experimento.output.terminal import echo, make_painter, measure_width, shorten_path
 from experimento.reports import formats as report
-from experimento.reports.provenance import advise_reading_commands, advise_reading_edits
+from experimento.reports.provenance import advise_reading_edits
 from experimento.runs import records
 from experimento.runs.run_folder import Run
 
@@ -220,8 +220,7 @@ def _save_page(comparisons: Sequence[RunComparison], render_html: PageRenderer, 
 
 def _list_reading_advice(tests: Sequence[JudgedSides]) -> list[str]:
     about_edits = advise_reading_edits(judged.run.plan.get("made_with", {}) for test in tests for judged in test.runs)
-    about_commands = advise_reading_commands() if shows_commands(tests) else ""
-    return [advice for advice in (about_edits, about_commands) if advice]
+    return [about_edits] if about_edits else []
 
 
 def _judge_all(comparisons: Sequence[RunComparison]) -> list[JudgedSides]:

@@ -15,7 +15,6 @@ from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen, shorten_path
 from experimento.reports import formats
 from experimento.reports.judge_folder import explain_changed_verdict, judge_folder, read_stored_verdict
-from experimento.reports.provenance import advise_reading_commands
 from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.latency import HOPS
@@ -80,8 +79,6 @@ def command(
         print_report(summary)
     else:
         click.echo(formats.render(summary, form), nl=False)
-    if form == "html" and summary["run"]["made_with"].get("services"):
-        echo(advise_reading_commands(), err=True)
     if stored and not outage:
         for line in explain_changed_verdict(stored, summary, has_new_requirements=bool(texts)):
             echo(line, err=True)

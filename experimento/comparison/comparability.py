@@ -7,6 +7,7 @@ from comun.i18n.language import N_, _
 from experimento.judgement.wording import format_setting
 from experimento.reports.provenance import LOCATION_SETTINGS, describe_commit, format_gibibytes
 from experimento.runs.edits import lacks_named_files
+from experimento.runs.file_entries import read_service_commands
 from experimento.runs.models import Provenance
 from experimento.runs.run_folder import Run
 
@@ -192,7 +193,7 @@ def read_services(run: Run) -> dict[str, str] | None:
     made_with = get_provenance(run)
     if made_with.keys().isdisjoint({"services", "code"}):  # an earlier release may have had any
         return None
-    return {_("servicio {name}", name=name): command for name, command in made_with.get("services", {}).items()}
+    return {_("servicio {name}", name=name): command for name, command in read_service_commands(made_with).items()}
 
 
 def list_edited_files(runs: Sequence[Run]) -> list[str]:

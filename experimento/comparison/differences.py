@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from comun.config import receptor_model
 from comun.i18n.language import N_, _
 from comun.messages import AVAILABILITY
+from comun.secrets import MASK
 from comun.text import clean
 from experimento.comparison import comparability
 from experimento.comparison.comparability import Aspect, format_value, get_provenance, is_suite_tested, read_aspect
@@ -18,7 +19,7 @@ from experimento.comparison.key_classes import KeyClass, classify, find_class
 from experimento.comparison.system_files import iter_uncompared_files, list_changed_files, list_digests
 from experimento.runs.edits import lacks_named_files
 from experimento.runs.events import EventKind
-from experimento.runs.file_entries import COMMAND_KEYS, UNKNOWN_VALUE, differ_only_in_masks, read_entries
+from experimento.runs.file_entries import UNKNOWN_VALUE, differ_only_in_masks, read_entries, read_service_digest
 from experimento.runs.models import FileEntry, Provenance
 from experimento.runs.records import ConnectionMode
 from experimento.runs.run_folder import Run
@@ -62,7 +63,6 @@ class Differences:
     is_only_monitor_timing: bool = False  # nothing of the system differs but `period`
     is_only_experiment_file: bool = False  # all that differs of the system is how that file describes it
     uncompared: list[str] = field(default_factory=list)  # translated phrases: files, and why they were not compared
-    has_commands: bool = field(default=False, compare=False)  # some difference quotes a command
 
 
 class _Subject(NamedTuple):
@@ -75,9 +75,16 @@ class _Subject(NamedTuple):
 class _Value(NamedTuple):
     label: str  # the name of its subject
     text: str | None  # None: unknown
+    digest: str | None = None  # of a command: `KEY:DIGEST`, or empty without a key
 
 
 _Values = dict[_Subject, _Value]
+
+
+class _Row(NamedTuple):
+    subject: _Subject
+    label: str
+    values: list[_Value]  # by run
 
 
 class _Change(NamedTuple):
@@ -90,7 +97,10 @@ def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differen
     """Return the differences between two sides. A value that a run did not record is no difference."""
     runs = [*before, *after]
     files = sorted({*list_changed_files(runs), *map(clean, comparability.list_edited_files(runs))})
-    changes = [change for read in _READERS for change in _iter_changes([read(run) for run in runs])]
+    rows = [row for read in _READERS for row in _iter_rows([read(run) for run in runs])]
+    changes = [_Change(row.subject, row.label, _tell_apart(row.values)) for row in rows]
+    changes = [change for change in changes if len(_list_known(change.texts)) > 1]
+    masked = [_("lo enmascarado de {name}", name=row.label) for row in rows if _may_hide_change(row.values)]
     changes += _iter_code_changes(runs, len(before), has_files=bool(files))
     changes += _iter_test_file_changes(runs, files)
 
@@ -103,22 +113,48 @@ def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differen
         [_describe(change, len(before)) for change in of_test],
         [_describe(change, len(before)) for change in of_system],
         files,
-        _list_unrecorded(runs),
+        [*_list_unrecorded(runs), *map(clean, masked)],
         is_only_monitor_timing=system_keys == {"monitor.period"} and not files,
         is_only_experiment_file=bool(system_keys) and system_keys <= file_keys and not files,
         uncompared=[*map(clean, iter_uncompared_files(runs))],
-        has_commands=any(change.subject.key in (*COMMAND_KEYS, "ALERT_COMMAND") for change in (*of_test, *of_system)),
     )
 
 
-def _iter_changes(recorded: Sequence[_Values | None]) -> Iterator[_Change]:
-    """Yield the subjects that differ between the runs. A run that recorded none of them is None."""
+def _iter_rows(recorded: Sequence[_Values | None]) -> Iterator[_Row]:
+    """Yield each subject with its value in each run. None stands for a run that recorded none of these subjects."""
     labels = {subject: value.label for values in recorded for subject, value in (values or {}).items()}
     for subject, label in labels.items():
         absent = _Value(label, _ABSENT)
-        texts = [None if values is None else values.get(subject, absent).text for values in recorded]
-        if len(_list_known(texts)) > 1:
-            yield _Change(subject, label, texts)
+        unknown = _Value(label, None)
+        yield _Row(subject, label, [unknown if values is None else values.get(subject, absent) for values in recorded])
+
+
+def _tell_apart(values: Sequence[_Value]) -> list[str | None]:
+    """Return a text for each value, such that only those that differ have different ones, in spite of their masks."""
+    texts = [value.text for value in values]
+    if not _have_comparable_digests(values):
+        return [] if _may_hide_change(values) else texts
+    digests = [value.digest for value in values]
+    if len(_list_known(digests)) == 1:
+        return []
+    if len(_list_known(digests)) == len(_list_known(texts)):
+        return texts
+    variants = comparability.name_variants(digests)
+    return [text and f"{text} ({variant})" for text, variant in zip(texts, variants, strict=True)]
+
+
+def _have_comparable_digests(values: Sequence[_Value]) -> bool:
+    keys = {(value.digest or "").partition(":")[0] for value in values if value.text is not None}
+    return len(keys) == 1 and all(keys)
+
+
+def _may_hide_change(values: Sequence[_Value]) -> bool:
+    """Return whether commands can differ only under their masks, and no common key shows if they do."""
+    known = [value for value in values if value.text is not None]
+    if len(known) < 2 or any(value.digest is None for value in known) or _have_comparable_digests(known):
+        return False
+    texts = _list_known([value.text for value in known])
+    return any(MASK in text for text in texts) and differ_only_in_masks(texts)
 
 
 def _list_known(texts: Sequence[str | None]) -> list[str]:
@@ -148,14 +184,8 @@ def _is_redundant(change: _Change, changes: Sequence[_Change], runs: Sequence[Ru
     if change.subject.key == _MODEL:
         simulations = {_read_simulation(run) for run in runs}
         return len(simulations) == 1 and None not in simulations
-    if change.subject.key in COMMAND_KEYS and _is_masked_otherwise(_list_known(change.texts)):
-        return True
     causes = _CONSEQUENCES.get(change.subject.key, ())
     return any(other.subject.key in causes for other in changes)
-
-
-def _is_masked_otherwise(commands: Sequence[str]) -> bool:
-    return _ABSENT not in commands and differ_only_in_masks(commands)
 
 
 def _describe(change: _Change, split: int) -> Difference:
@@ -221,7 +251,8 @@ def _read_file(run: Run) -> _Values | None:
         is_the_fault = table == "fault" and has_one_fault  # it is compared with the other side's, whatever their names
         label = _label_item(table, name, item) if item else f"[{table}] {name}"
         text = _get_used_text(entry) or _ABSENT
-        values[_Subject(key, "" if is_the_fault else item)] = _Value(label, None if text == UNKNOWN_VALUE else text)
+        value = _Value(label, None if text == UNKNOWN_VALUE else text, entry.get("digest"))
+        values[_Subject(key, "" if is_the_fault else item)] = value
     return values
 
 
@@ -304,7 +335,13 @@ def _read_machine(run: Run) -> _Values | None:
 
 
 def _read_services(run: Run) -> _Values | None:
-    return _name_values("run.made_with.services", comparability.read_services(run))
+    if (commands := comparability.read_services(run)) is None:
+        return None
+    made_with = get_provenance(run)
+    return {
+        _Subject("run.made_with.services", label): _Value(label, command, read_service_digest(made_with, name))
+        for name, (label, command) in zip(made_with.get("services", ()), commands.items(), strict=True)
+    }
 
 
 def _read_versions(run: Run) -> _Values | None:

@@ -12,7 +12,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.comparison.caveats import SIDE_TITLES, describe_test_changes, iter_alarms, iter_limits, list_warnings
 from experimento.comparison.comparability import is_suite_tested
-from experimento.comparison.differences import Difference, list_used_entries
+from experimento.comparison.differences import Difference
 from experimento.comparison.gains import list_detections, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.opening import build_procedure, label_text, quote
@@ -98,18 +98,6 @@ def choose_tone(tests: Sequence[JudgedSides], omission: str = "", *, is_test_dec
     has_other_test = any(test.differences.of_test for test in tests) and not is_test_declared
     has_alarms = bool(omission) or any(any(iter_alarms(test)) for test in tests)
     return Tone.UNSURE if tone is Tone.GOOD and (has_other_test or has_alarms) else tone
-
-
-def shows_commands(tests: Sequence[JudgedSides]) -> bool:
-    """Return whether the page quotes a command: the fault's, the monitor's, a service's or one that changed."""
-    for test in tests:
-        always_shown = ["fault.inject"] if test.fault_name else []
-        always_shown += ["monitor.command"] if any(judged.run.detection for judged in test.runs) else []
-        keys = {entry["key"] for judged in test.runs for entry in list_used_entries(judged.run)}
-        has_services = any(judged.run.plan.get("made_with", {}).get("services") for judged in test.runs)
-        if test.differences.has_commands or has_services or not keys.isdisjoint(always_shown):
-            return True
-    return False
 
 
 def _build_answer(tests: Sequence[JudgedSides], omission: str, title: str, *, is_test_declared: bool) -> Answer:

@@ -1,19 +1,16 @@
 """Find the processes that a proof has left stopped, so that its report can begin with them."""
 
-import re
 from collections.abc import Collection
 from contextlib import suppress
 
 from comun.errors import ConfigurationError
 from comun.inputs import toml_reader
-from comun.secrets import mask
 from experimento.diagnosis.model import StoppedProcess
+from experimento.output.command_masking import mask_command
 from experimento.processes.instance import BROKER, is_broker_up
 from experimento.proof.results import ProofResults
 from experimento.proof.under_load import list_running_processes
 from experimento.system.reading import System
-
-_REFERENCE = re.compile(r"(\$\{\w+\})")
 
 
 def list_stopped_processes(
@@ -42,11 +39,5 @@ def _read_start(system: System, name: str) -> str:
         document = toml_reader.parse(toml_reader.read(system.file), system.file)
         for table in document.get("process", ()):
             if table.get("name") == name:
-                return _mask_command(str(table.get("start", "")), system.secrets)
+                return mask_command(str(table.get("start", "")))
     return ""
-
-
-def _mask_command(command: str, secrets: Collection[str]) -> str:
-    """Mask the secrets that a command spells out. `PASSWORD=${PASSWORD}` has none."""
-    parts = _REFERENCE.split(command)
-    return "".join(part if _REFERENCE.fullmatch(part) else mask(part, secrets) for part in parts)

@@ -105,14 +105,6 @@ def render_markdown(all_played: Sequence[FaultRun], load: FaultLoad | None = Non
     return markdown.render(build_document(all_played, load, rerun))
 
 
-def shows_commands(fault_runs: Sequence[FaultRun]) -> bool:
-    """Return whether the page quotes the command that injects a fault."""
-    return any(
-        fault_run.run and fault_run.was_injected and find_inject_command(fault_run.run.plan, fault_run.fault.name)
-        for fault_run in fault_runs
-    )
-
-
 def build_answer(fault_runs: Sequence[FaultRun], path: str = "", rerun: str = "") -> Answer:
     """Return the report's opening: the verdict, what was tested, a line for each requirement, and the next step.
 

@@ -26,7 +26,7 @@ def open_run(system: System, settings: Settings, out: Path, requirements: Sequen
         "hops": [],
         "requirements": list(requirements),
         "made_with": provenance.describe_load_generator(),
-        "experiment_file": system.list_entries(),
+        "experiment_file": system.list_entries(settings.var_dir),
         "system_files": digest_files(system, settings),
         "started": Clock().now(),
         "evidence": False,

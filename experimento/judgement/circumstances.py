@@ -26,6 +26,7 @@ from experimento.judgement.models import (
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event, EventKind
+from experimento.runs.file_entries import read_service_commands
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import Provenance, RunPlan
 from experimento.runs.records import ConnectionMode, Record, RequestOutcome
@@ -238,6 +239,8 @@ def _explain_surplus_checks(surplus: int) -> str:
 
 def _sanitise_provenance(made_with: Provenance) -> Provenance:
     """Sanitise every string. Only a diff keeps its line breaks."""
+    if made_with.get("services"):
+        made_with = {**made_with, "services": read_service_commands(made_with)}
     sanitised: Provenance = _sanitise_json(made_with)
     if edits := made_with.get("edits"):
         sanitised["edits"] = list(map(clean_edit, edits))

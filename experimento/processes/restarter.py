@@ -296,7 +296,7 @@ class Restarter:
         name = restart.instance.process.name
         gains_pauses = can_pause and PAUSES_VARIABLE not in restart.environment
         streams = {"stderr": errors or subprocess.DEVNULL}
-        output = StartOutput(self._logs.get(name, ()))
+        output = StartOutput(self._logs.get(name, ()), restart.command, self._system.folder)
         if gains_pauses and not errors:  # any other process outlives the proof, and would fill a file that nobody sees
             streams = {"stdout": output.stream, "stderr": output.stream}
         if gains_pauses and self._is_new_to_recorder(restart):

@@ -12,8 +12,8 @@ import psutil
 
 from comun import files
 from comun.i18n.language import _
-from comun.secrets import mask
 from comun.text import clean
+from experimento.output.command_masking import mask_output
 from experimento.processes.instance import Instance
 from experimento.processes.local import LocalInstance
 from experimento.system.commands import list_output_files
@@ -43,7 +43,9 @@ def find_logs(instance: Instance) -> list[Path]:
 class StartOutput:
     """What a command writes from now on, to `stream` or to some logs."""
 
-    def __init__(self, logs: Iterable[Path]) -> None:
+    def __init__(self, logs: Iterable[Path], command: str = "", folder: Path | None = None) -> None:
+        self._command = command
+        self._folder = folder
         self.stream = tempfile.TemporaryFile("a+b")  # noqa: SIM115 - it lives as long as this object
         weakref.finalize(self, self.stream.close)
         self._old_endings = {log: _read_ending(log) for log in logs}
@@ -53,7 +55,7 @@ class StartOutput:
         size = self.stream.seek(0, os.SEEK_END)
         self.stream.seek(max(0, size - _TAIL))
         outputs = [*map(self._read_addition, self._old_endings), self.stream.read()]
-        text = mask(b"\n".join(outputs).decode(errors="replace"))
+        text = mask_output(b"\n".join(outputs).decode(errors="replace"), self._command, self._folder)
         text = _SYNTAX_ERROR.sub(r"\g<0> (\1:\2)", text)  # its message does not say where it is
         lines = _EXCEPTION.findall(text) or _ERROR_LINE.findall(text) or text.strip().splitlines()
         return clean(lines[-1], _MAX_ERROR) if lines else ""

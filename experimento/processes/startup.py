@@ -157,7 +157,7 @@ def describe_failure(launch: Launch) -> str:
     message = _("«start» de «{name}» terminó con el código {code}.", name=name, code=code)
     if launch.errors is None or launch.errors.closed:
         return _add_output(message, launch)
-    reason = quote_last_line(read_output(launch.errors))
+    reason = quote_last_line(read_output(launch.errors), launch.restart.command, launch.restart.instance.system.folder)
     return message.removesuffix(".") + reason if reason else message
 
 

@@ -124,11 +124,6 @@ def advise_reading_edits(provenances: Iterable[Provenance]) -> str:
     return _("La página muestra su código editado. Léalo antes de compartirla: puede quedar algún secreto.")
 
 
-def advise_reading_commands() -> str:
-    """Return the reminder for a page that quotes a command."""
-    return _("La página muestra órdenes suyas. Léala antes de compartirla: puede quedar algún secreto.")
-
-
 def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:
     """Return the provenance as (title, text) rows. The changed settings come last."""
     made_with = run["made_with"]

@@ -1,16 +1,17 @@
 """Mask the values of an experiment file: as a run stores them, and again when they are read."""
 
+import hashlib
 import json
 import re
-import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from celery_accounting.credentials import find_command_secrets, holds_secret, list_command_passwords
+from celery_accounting.credentials import holds_secret
 from celery_accounting.secret_patterns import is_secret_field
 from comun.secrets import MASK, mask
-from experimento.runs.models import FileEntry, RunPlan
+from experimento.output.command_masking import mask_command
+from experimento.runs.models import FileEntry, Provenance, RunPlan
 
 COMMAND_KEYS = frozenset(
     (
@@ -19,10 +20,12 @@ COMMAND_KEYS = frozenset(
         *("fault.inject", "fault.undo", "fault.confirm_command", "fault.command"),
     )
 )
+COMMAND_LIKE_KEYS = COMMAND_KEYS | {"process.command"}  # that one is a pattern for a command
 UNKNOWN_VALUE = "…"  # replaces a cut value whose digest covers a secret, and so matches no later one
 _DATA_KEYS = ("headers", "body", "form", "files", "parts", "args", "kwargs", "where")
 _LOGIN_KEYS = ("setup.body", "setup.form", "setup.parts")  # the user's name is a credential too
 _TOKEN = re.compile(r"(?<![\w-])(?=[\w-]{8})(?=[\w-]{0,80}?(?:[A-Za-z]\d{1,80}[A-Za-z]|\d[A-Za-z]{1,80}\d))[\w-]+")
+_ADDRESS = re.compile(r"\w+://(?:[^/]*@)?([^/?#]+)([^?#]*)")
 _CUT = re.compile(r"… \(\+\d+\) [\da-f]{12}\Z")  # how a value that was too long ends
 
 
@@ -64,60 +67,67 @@ def _mask_value(value: Any, secrets: Sequence[str], *, is_data: bool, is_secret:
         text = mask(value, secrets)
         is_one_secret = MASK not in text and holds_secret(text)
         return MASK if is_one_secret else _TOKEN.sub(MASK, text)
-    text = mask_command(value, secrets)
+    text = mask(value, secrets)
     address, mark, query = text.partition("?")
     return address + mark + _TOKEN.sub(MASK, query) if "://" in address else text
 
 
-def mask_command(text: str, secrets: Sequence[str]) -> str:
-    """Mask a text that may be a shell command."""
-    words = _split_words(text)
-    arguments = [words[position][start:end] for position, start, end in find_command_secrets(words)]
-    return mask(text, [*secrets, *arguments])
-
-
-def _split_words(command: str) -> list[str]:
-    """Return the unquoted words, and each separator such as `&&` as a word of its own."""
-    lexer = shlex.shlex(command.replace("\\\n", " "), posix=True, punctuation_chars=";&|\n")
-    lexer.whitespace = " \t\r"
-    lexer.whitespace_split = True
-    lexer.commenters = ""
-    try:
-        return list(lexer)
-    except ValueError:  # it is no POSIX command, or has a here-document
-        return command.split()
+def list_defined_names(entries: Iterable[FileEntry]) -> set[str]:
+    """Return the words that a command may show because the file's other keys do: names, paths, hosts and ports."""
+    names = set()
+    for entry in entries:
+        names.add(entry.get("item", ""))
+        if entry["key"] not in COMMAND_LIKE_KEYS:
+            value = entry.get("used", entry["value"])
+            address = _ADDRESS.match(value)
+            names |= {address[1], *re.split("[:/]", address[1] + address[2])} if address else {value}
+    return names
 
 
 def read_entries(plan: RunPlan) -> list[FileEntry]:
-    """Return a run's entries, masked by today's rules. Release 1.10.0 knew fewer secrets."""
+    """Return a run's entries, masked by today's rules. Earlier releases hid only the secrets that they recognised."""
     entries = plan.get("experiment_file", [])
-    commands = [_restore_lines(entry["value"]) for entry in entries if entry["key"] in COMMAND_KEYS]
-    passwords = [password for command in commands for password in list_command_passwords(command)]
+    names = list_defined_names(entries) | set(plan.get("system_files", {}).get("digests", ()))
     masked_entries = []
     for entry in entries:
         masked_entry = entry.copy()
-        masked_entry["value"] = _mask_stored_text(entry["key"], entry["value"], passwords)
-        if "used" in entry:
-            masked_entry["used"] = _mask_stored_text(entry["key"], entry["used"], passwords)
+        if "digest" not in entry:
+            masked_entry["value"] = _mask_stored_text(entry["key"], entry["value"], names)
+            if "used" in entry:
+                masked_entry["used"] = _mask_stored_text(entry["key"], entry["used"], names)
+            if entry["key"] in COMMAND_LIKE_KEYS:
+                masked_entry["digest"] = _digest_stored_command(entry.get("used", entry["value"]))
         masked_entries.append(masked_entry)
     return masked_entries
 
 
-def _mask_stored_text(key: str, text: str, passwords: Sequence[str]) -> str:
-    is_cut = bool(_CUT.search(text))
-    if key in COMMAND_KEYS:
-        # A stored `\n` may be a line break, or the two characters that `printf` takes.
-        as_one_line = mask_command(text, passwords)
-        masked = mask_command(_restore_lines(as_one_line), passwords).replace("\n", "\\n")
-    elif is_cut:  # no longer JSON, and its digest is no token
-        masked = mask(text, passwords)
-    else:
-        masked = text and mask_entry_value(key, parse_collection(text), passwords)
-    return UNKNOWN_VALUE if is_cut and masked != text else masked
+def read_service_commands(made_with: Provenance) -> dict[str, str]:
+    """Return the command of each of the suite's services, masked by today's rules."""
+    commands = made_with.get("services", {})
+    if "service_digests" in made_with:
+        return commands
+    return {name: mask_command(command, names=commands) for name, command in commands.items()}
 
 
-def _restore_lines(text: str) -> str:
-    return text.replace("\\n", "\n")
+def read_service_digest(made_with: Provenance, name: str) -> str:
+    """Return the digest of a service's command."""
+    if "service_digests" in made_with:
+        return made_with["service_digests"].get(name, "")
+    return _digest_stored_command(made_with["services"][name])
+
+
+def _digest_stored_command(command: str) -> str:
+    """This digest has no key, so it must never be shown."""
+    return f"stored:{hashlib.sha256(command.encode(errors='replace')).hexdigest()}"
+
+
+def _mask_stored_text(key: str, text: str, names: set[str]) -> str:
+    if key in COMMAND_LIKE_KEYS:
+        # A stored `\n` may also be part of a Windows path. Only the start of a line is known to be a program.
+        return mask_command(re.sub(r"\\n(?=[ ./])", "\n", text), names=names).replace("\n", "\\n")
+    if _CUT.search(text):  # no longer JSON, and its digest is no token
+        return text if mask(text) == text else UNKNOWN_VALUE
+    return text and mask_entry_value(key, parse_collection(text), ())
 
 
 def differ_only_in_masks(commands: Sequence[str]) -> bool:

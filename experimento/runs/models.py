@@ -60,6 +60,7 @@ class Provenance(TypedDict, total=False):
     unloaded_files: list[Text]  # some process runs another version of these than the saved one
     reloaded_files: list[Text]  # their running version changed during the load; `edits` has the last one
     services: dict[Text, Text]  # the masked command of each service and extra worker, by name
+    service_digests: dict[Text, Text]  # of those commands, with their masked words
 
 
 class GeneratorHealth(TypedDict, total=False):
@@ -78,6 +79,7 @@ class FileEntry(TypedDict):
     value: Text  # as written, with its variables
     used: NotRequired[Text]  # with `--url` and the variables that hold no secret; empty if that is the default
     withheld: NotRequired[list[Text]]  # the variables that were set, and whose values `used` lacks
+    digest: NotRequired[Text]  # of a command, with its masked words; see `digest_command`
 
 
 class FaultDefinition(TypedDict):

@@ -14,8 +14,9 @@ from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _, joined
 from comun.inputs.text_reader import LIST_LIMIT, MIB, TooLarge
 from comun.reasons import describe_error
-from comun.shell import end_command, mask_output, start_command
+from comun.shell import end_command, start_command
 from comun.text import clean
+from experimento.output.command_masking import mask_output
 from experimento.sources import Clock, Reading
 from experimento.sources.lines import LineSplitter, strip_colours
 from experimento.sources.polling import Listing
@@ -152,7 +153,8 @@ class EndingCommand:
             last_line = unfinished or "".join(lines[-1:])
             if output or not _has_found_nothing(self._command, code, last_line):
                 is_missing = not output and any(map(_NOT_THERE.search, [*lines, unfinished]))
-                raise (MissingInput if is_missing else ConfigurationError)(_describe_exit(self._name, code, last_line))
+                why = _describe_exit(self._name, code, last_line, self._command, self._folder)
+                raise (MissingInput if is_missing else ConfigurationError)(why)
         return bytes(output)
 
 
@@ -162,6 +164,7 @@ class FollowedCommand:
     def __init__(self, command: str, folder: Path, name: str, now: Clock) -> None:
         """Start the command. Raises ConfigurationError."""
         self._command = command
+        self._folder = folder
         self._name = name
         self._now = now
         self._until = now()
@@ -226,7 +229,7 @@ class FollowedCommand:
         )
 
     def _explain_exit(self, code: int) -> str:
-        why = _describe_exit(self._name, code, self._last_line)
+        why = _describe_exit(self._name, code, self._last_line, self._command, self._folder)
         if _has_found_nothing(self._command, code, self._last_line):
             return joined(why, "; ", _("si solo es que aún no hay coincidencias, añádale «|| exit 0», o use «log»"))
         return why
@@ -237,6 +240,6 @@ def _has_found_nothing(command: str, code: int, last_line: str) -> bool:
     return code == 1 and not last_line and _GREP.search(command) is not None
 
 
-def _describe_exit(name: str, code: int, last_line: str) -> str:
+def _describe_exit(name: str, code: int, last_line: str, command: str, folder: Path | None) -> str:
     why = _("«{program}» terminó con el código {code}", program=name, code=code)
-    return f"{why}: {clean(mask_output(strip_colours(last_line[:_BLOCK])))}" if last_line else why
+    return f"{why}: {clean(mask_output(strip_colours(last_line[:_BLOCK]), command, folder))}" if last_line else why

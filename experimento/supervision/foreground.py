@@ -101,7 +101,7 @@ def supervise(
             build_monitor_url(settings),
             settings.broker_url,
             settings.logs_dir,
-            made_with={**made_with, "services": describe_services(specs)} if made_with else {},
+            made_with={**made_with, **describe_services(specs, settings.var_dir)} if made_with else {},
             store_url=settings.store,
             receptor=_list_inherited_variables(settings),
         ),

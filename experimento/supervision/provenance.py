@@ -4,9 +4,10 @@ import hashlib
 import os
 import platform
 import re
+import shlex
 import subprocess
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatch
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -16,15 +17,17 @@ from typing import Any
 import psutil
 import redis
 
-from celery_accounting.credentials import find_secret_words
 from celery_accounting.masking import list_secrets
 from comun import store
 from comun.config.addresses import is_rabbitmq
 from comun.config.settings import Settings, get_bare_environment
 from comun.errors import StoreUnavailable
 from comun.installation import ROOT
-from comun.secrets import MASK, mask
+from comun.secrets import mask
 from comun.text import clean
+from experimento.output.command_masking import mask_command
+from experimento.runs.digest_key import digest_command
+from experimento.runs.models import Provenance
 from experimento.supervision.plan import ChildSpec
 
 PACKAGES = ("celery", "kombu", "redis", "flask", "granian")
@@ -38,17 +41,18 @@ def describe_suite(settings: Settings) -> dict[str, Any]:
     return {"settings": settings.shown(), "versions": read_versions(), **read_revision()}
 
 
-def describe_services(specs: Iterable[ChildSpec]) -> dict[str, str]:
-    """Return the masked command of each service, and of each worker beyond the first of its role."""
-    return {spec.name: _mask_command(spec) for spec in specs if spec.is_service or spec.name != spec.role}
-
-
-def _mask_command(spec: ChildSpec) -> str:
-    program, *arguments = spec.argv
-    words = [Path(program).name, *(word for word in arguments if word != "--broker=")]  # `up` adds that option
-    for position in find_secret_words(words):
-        words[position] = MASK
-    return clean(mask(" ".join(words), list_secrets(spec.environment or {})))
+def describe_services(specs: Sequence[ChildSpec], var_dir: Path) -> Provenance:
+    """Return the masked command of each service, and of each worker beyond the first of its role, with its digest."""
+    names = [spec.name for spec in specs]
+    described: Provenance = {"services": {}, "service_digests": {}}
+    for spec in specs:
+        if spec.is_service or spec.name != spec.role:
+            program, *arguments = (word for word in spec.argv if word != "--broker=")  # `up` adds that option
+            command = shlex.join([Path(program).name, *arguments])
+            masked = mask_command(command, spec.directory or ROOT, names, list_secrets(spec.environment or {}))
+            described["services"][spec.name] = clean(masked)
+            described["service_digests"][spec.name] = digest_command(var_dir, command)
+    return described
 
 
 def describe_machine() -> dict[str, Any]:

@@ -16,8 +16,9 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import decode_line
 from comun.reasons import reason
 from comun.secrets import mask
-from comun.shell import mask_output, running_command
+from comun.shell import running_command
 from comun.text import SHOWN, clean
+from experimento.output.command_masking import mask_output
 from experimento.supervision import windows
 from experimento.system.file import shell
 
@@ -71,7 +72,7 @@ def run_fault_command(
         error_text = read_output(errors)
     if code:
         message = _("«{program}» terminó con el código {code}", program=label, code=code)
-        raise CommandFailed(message + _quote_first_and_last_line(error_text or text))
+        raise CommandFailed(message + _quote_first_and_last_line(error_text or text, command, folder))
     return text
 
 
@@ -97,17 +98,17 @@ def read_output(file: IO[bytes]) -> str:
     return decode_line(file.read())
 
 
-def quote_last_line(output: str) -> str:
+def quote_last_line(output: str, command: str, folder: Path) -> str:
     """Return a colon and the end of a command's last line, or nothing. The output may begin inside a secret."""
-    lines = mask_output(output[-65_536:]).strip().splitlines()
+    lines = mask_output(output[-65_536:], command, folder).strip().splitlines()
     return f": {clean(lines[-1][-SHOWN:])}" if lines else ""
 
 
-def _quote_first_and_last_line(output: str) -> str:
+def _quote_first_and_last_line(output: str, command: str, folder: Path) -> str:
     """In a short output, the first error is often the cause of the last, as when `kill $(cat x.pid)` finds no file."""
-    lines = mask_output(output).strip().splitlines()
+    lines = mask_output(output, command, folder).strip().splitlines()
     is_short = len(lines) > 1 and len(output) < 2 * SHOWN  # and so is whole: no secret was cut at its start
-    return f": {clean(lines[0])} … {clean(lines[-1])}" if is_short else quote_last_line(output)
+    return f": {clean(lines[0])} … {clean(lines[-1])}" if is_short else quote_last_line(output, command, folder)
 
 
 class SimpleCommand(NamedTuple):
@@ -168,7 +169,7 @@ def find_obstacle(command: str, folder: Path, environment: Mapping[str, str]) ->
     with suppress(OSError, subprocess.SubprocessError):
         parsed = subprocess.run(["/bin/sh", "-n", "-c", command], capture_output=True, check=False, timeout=10)
         if parsed.returncode:
-            return _("el shell no la entiende") + quote_last_line(decode_line(parsed.stderr))
+            return _("el shell no la entiende") + quote_last_line(decode_line(parsed.stderr), command, folder)
     commands = split_commands(command)
     path = environment.get("PATH")
     has_search_path = "CDPATH" in environment or "CDPATH" in command

@@ -14,12 +14,13 @@ from comun.files import read_signature
 from comun.installation import IS_INSTALLED, ROOT
 from comun.text import clean
 from experimento.runs import records
+from experimento.runs.digest_key import digest_with_key, identify_key, load_key
 from experimento.runs.exports import KnownExports
 from experimento.runs.models import SystemFiles
 from experimento.supervision.code_files import PROGRAM_SUFFIXES
 from experimento.supervision.provenance import make_ignore_check
 from experimento.system.reading import System
-from experimento.system.secret_files import digest_with_key, holds_credentials, identify_key, load_key
+from experimento.system.secret_files import holds_credentials
 
 MOST_FILES = 2_000
 MOST_BYTES = 64 * 2**20

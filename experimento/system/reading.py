@@ -149,9 +149,9 @@ class System:
         hypothesis = self.tables.hypothesis.strip()
         return {"hypothesis": mask(hypothesis, self.secrets)} if hypothesis else {}
 
-    def list_entries(self) -> list[FileEntry]:
-        """Return the file's keys as a run stores them, without secrets."""
-        return record_file(self.written, self.tables, self.secrets, has_other_url=self.has_other_url)
+    def list_entries(self, var_dir: Path | None = None) -> list[FileEntry]:
+        """Return the file's keys as a run stores them, without secrets. `var_dir` has the key for digests."""
+        return record_file(self.written, self.tables, self.secrets, var_dir, has_other_url=self.has_other_url)
 
     @property
     def asked(self) -> str:
@@ -216,7 +216,8 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None], *
     if names_credential(tables.request.count_by):
         file.warn(("request", "count_by"), _("parece nombrar una credencial, así que sus valores se cuentan como ***"))
     variables = {name: value for _key_path, name, value in file.substitutions}
-    return System(path, tables, tuple(file.secrets), written=WrittenFile(text, file.data, variables))
+    written = WrittenFile(text, file.data, variables, path.resolve().parent)
+    return System(path, tables, tuple(file.secrets), written=written)
 
 
 class _ExperimentFile(TypedFile):

@@ -1,21 +1,12 @@
-"""Recognise the files that hold credentials, such as `.env`, and digest them with a key that no run has.
+"""Recognise the files that hold credentials, such as `.env`. A run stores only keyed digests of them."""
 
-Whoever has a plain digest of `DB_PASSWORD=violeta73` can try passwords until one matches.
-"""
-
-import hmac
 import re
-import secrets
-from contextlib import suppress
 from fnmatch import fnmatch
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 
 from celery_accounting.credentials import find_credentials
 from celery_accounting.secret_patterns import SECRET_WORD, is_secret_field
-from comun import files
 
-KEY_FILE = "digest.key"  # in VAR_DIR
-_KEY_SIZE = 32  # bytes
 _NAMES = (
     *(".env*", "*env", "*.env.*", "env.txt", "*.envrc", ".dev.vars", "*.tfvars", "*.cnf", "[._]netrc", ".npmrc"),
     *(".pypirc", "*.pem", "*.key", "*.p12", "*.pfx", "*.jks", "*.keystore", "id_rsa", "id_ed25519", "id_ecdsa"),
@@ -57,35 +48,3 @@ def _assigns_credential(text: str) -> bool:
     if not names or len(names) < len(lines):
         return False
     return any(map(is_secret_field, names)) or any(find_credentials(text))
-
-
-def load_key(var_dir: Path) -> bytes | None:
-    """Return the key of a VAR_DIR, which is made on first use; None if it cannot be kept there."""
-    path = var_dir / KEY_FILE
-    try:
-        var_dir.mkdir(files.OWN_DIRECTORY, parents=True, exist_ok=True)
-        with files.lock_directory(var_dir):  # two first runs must agree on one key
-            if (key := _read_key(path)) is None:
-                key = secrets.token_bytes(_KEY_SIZE)
-                files.replace(path, key.hex() + "\n")
-    except OSError:
-        return None
-    return key
-
-
-def _read_key(path: Path) -> bytes | None:
-    """Return None for a missing or damaged key. An empty one would protect nothing. Raises OSError."""
-    with suppress(FileNotFoundError, ValueError), files.open_bytes(path, "rb") as file:
-        key = bytes.fromhex(file.read(4 * _KEY_SIZE).decode())
-        return key if len(key) == _KEY_SIZE else None
-    return None
-
-
-def digest_with_key(key: bytes, content: bytes) -> str:
-    """Return a digest that only the key's owner can repeat."""
-    return hmac.new(key, b"file:" + content, "sha256").hexdigest()[:12]
-
-
-def identify_key(key: bytes) -> str:
-    """Return a name that shows whether two runs had the same key, and does not reveal it."""
-    return hmac.new(key, b"key", "sha256").hexdigest()[:12]

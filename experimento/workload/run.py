@@ -111,7 +111,8 @@ class PreparedRun:
         order = self._order
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
-        provisional = {**_build_initial_plan(order), **evidence.told(), "interrupted": True, "abandoned": True}
+        initial_plan = _build_initial_plan(order, self._settings.var_dir)
+        provisional = {**initial_plan, **evidence.told(), "interrupted": True, "abandoned": True}
         expects_suite = order.system.is_suite and order.connection_mode is None
         expected_mode = ConnectionMode.KEEP if expects_suite else self._generator.connection_mode
         provisional |= _describe_connection_mode(order, expected_mode)
@@ -125,7 +126,8 @@ class PreparedRun:
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
             stop_file=stop_file,
         )  # fmt: skip
-        plan = _build_final_plan(order, result) | _describe_connection_mode(order, self._generator.connection_mode)
+        plan = _build_final_plan(initial_plan, order, result)
+        plan |= _describe_connection_mode(order, self._generator.connection_mode)
         if system_files:
             plan["system_files"] = leave_out_written(system_files, digest_files(order.system, self._settings))
             plan["warnings"] += warn_of_edits_during_load(plan["system_files"])
@@ -290,7 +292,7 @@ def _describe_model(model: ClosedModel | OpenModel, outage: DeclaredOutage | Non
     return {"model": kind, **fields, "outage": outage and outage.text}
 
 
-def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
+def _build_initial_plan(order: RunSpec, var_dir: Path) -> dict[str, Any]:
     """Return the `run.json` fields that are known before the first request."""
     count_by = order.system.tables.request.count_by
     return {
@@ -304,15 +306,15 @@ def _build_initial_plan(order: RunSpec) -> dict[str, Any]:
         **({"clock_step": order.clock_step} if order.clock_step else {}),
         **({"count_by": mask(count_by)} if count_by else {}),
         **order.system.describe_hypothesis(),
-        "experiment_file": order.system.list_entries(),
+        "experiment_file": order.system.list_entries(var_dir),
         "sequential": order.until_decided is not None,
         "warnings": _warn_about_maintenance(order),
     }
 
 
-def _build_final_plan(order: RunSpec, result: LoadResult) -> dict[str, Any]:
+def _build_final_plan(initial_plan: dict[str, Any], order: RunSpec, result: LoadResult) -> dict[str, Any]:
     return {
-        **_build_initial_plan(order),
+        **initial_plan,
         "started": result.started,
         "ended": result.ended,
         "interrupted": result.interrupted,

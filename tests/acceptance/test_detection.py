@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -230,6 +231,34 @@ def test_a_secret_that_a_monitor_or_a_command_repeats_is_in_no_output(terminal, 
     assert ["HTTP 500" in runs[0].stdout, "HTTP 500" in runs[1].stdout, "refused for" in runs[2].stdout] == [True] * 3
     assert not [done.args for done in runs if "canary" in done.stdout]
     assert not [path for path in gateway.folder.rglob("*") if path.is_file() and b"canary" in path.read_bytes()]
+
+
+@pytest.mark.parametrize("exit_code", [0, 3])
+def test_a_plain_word_of_any_command_is_in_no_file_of_a_run_and_on_no_page(terminal, gateway, exit_code):
+    (gateway.folder / "admin.sh").write_text(f'echo "refused for $*" >&2\n[ "$2" != stop ] || exit {exit_code}\n')
+    tables = """
+[[fault]]
+name = 'crash'
+inject = 'touch broken; sh admin.sh trompeta stop api -p girasol'
+undo = 'rm -f broken; SEED=violeta sh admin.sh "mi clarinete" start api'
+confirm_command = 'sh admin.sh --user=amapola; test ! -e broken'
+lasts = 0.5
+[monitor]
+command = 'sh admin.sh mandolina 2>&1'
+down = 'DOWN'
+"""
+    file = describe_gateway(gateway, "/", tables)
+    options = ("--experiment", file, "--duration", 4, "--require", "lost==0")
+    for side in ("before", "after"):
+        terminal.experimento("faults", "run", "crash", *options, "--runs", terminal.folder / "runs" / side)
+    sides = [next((terminal.folder / "runs" / side).iterdir()) for side in ("before", "after")]
+    terminal.experimento("compare", *sides)
+
+    files = [path for path in (terminal.folder / "runs").rglob("*") if path.is_file()]
+    stored = "".join(path.read_text("utf-8", "replace") for path in files)
+    assert "sh admin.sh *** stop api -p ***" in stored
+    assert ("refused for *** stop api -p ***" in stored) is bool(exit_code)
+    assert not re.findall("trompeta|girasol|violeta|clarinete|amapola|mandolina", stored)
 
 
 @pytest.fixture

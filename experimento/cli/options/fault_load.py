@@ -10,6 +10,7 @@ import click
 import numpy as np
 from click.core import ParameterSource
 
+from comun.config.settings import Settings
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.inputs.quantities import spelled
@@ -186,7 +187,7 @@ def _choose_watch_seconds(ctx: click.Context, faults: Sequence[Fault]) -> float 
 
 
 def _list_monitor_entries(described: System | None) -> tuple[FileEntry, ...]:
-    entries = described.list_entries() if described else []
+    entries = described.list_entries(Settings.load().var_dir) if described else []
     return tuple(entry for entry in entries if entry["key"].startswith("monitor."))
 
 

@@ -8,6 +8,7 @@ from experimento.causes.model import Fact
 from experimento.diagnosis.model import DiagnosisReport, StoppedProcess
 from experimento.diagnosis.report.risk_text import format_task_names, quote
 from experimento.output import junit
+from experimento.output.command_masking import mask_command
 from experimento.output.document import Block, Code, Paragraph, Section, Tone
 
 
@@ -15,13 +16,13 @@ def build_stopped_processes(report: DiagnosisReport) -> Iterator[Section]:
     for process in report.stopped_processes:
         blocks: list[Block] = [Paragraph([quote(_explain(process)), quote(_advise(process))])]
         if process.start:
-            blocks.append(Code(escape_lines(process.start)))
+            blocks.append(Code(escape_lines(mask_command(process.start))))
         yield Section(quote(_make_title(process)), blocks, Tone.BROKEN)
 
 
 def list_stopped_cases(report: DiagnosisReport) -> Iterator[junit.Case]:
     for process in report.stopped_processes:
-        details = "\n".join([_explain(process), _advise(process), process.start])
+        details = "\n".join([_explain(process), _advise(process), mask_command(process.start)])
         yield junit.Case(_make_title(process), "error", _explain(process), details.strip())
 
 

@@ -4,6 +4,7 @@ import hashlib
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -12,9 +13,11 @@ from pydantic import BaseModel
 from celery_accounting.credentials import is_secret_variable
 from celery_accounting.secret_patterns import is_secret_field
 from comun.inputs.variables import REFERENCE, VARIABLE, substitute
-from comun.secrets import MASK, is_url
+from comun.secrets import MASK, is_url, mask
 from comun.text import clean
-from experimento.runs.file_entries import mask_command, mask_entry_value, parse_collection
+from experimento.output.command_masking import mask_command
+from experimento.runs.digest_key import digest_command
+from experimento.runs.file_entries import COMMAND_LIKE_KEYS, list_defined_names, mask_entry_value, parse_collection
 from experimento.runs.models import FileEntry
 from experimento.system.file.schema import Experiment
 
@@ -32,14 +35,26 @@ class WrittenFile:
     text: str = ""
     data: Mapping[str, Any] = field(default_factory=dict)
     variables: Mapping[str, str] = field(default_factory=dict)  # those that were set
+    folder: Path | None = None
 
 
 def record_file(
-    written: WrittenFile, tables: Experiment, secrets: Sequence[str], *, has_other_url: bool = False
+    written: WrittenFile, tables: Experiment, secrets: Sequence[str], var_dir: Path | None, *, has_other_url: bool
 ) -> list[FileEntry]:
-    """Return an entry for each key that has a variable or differs from its default."""
-    recorder = _Recorder(written, tables, secrets, has_other_url)
-    return list(recorder.iter_entries(tables, written.data))
+    """Return an entry for each key that has a variable or differs from its default. `var_dir` has the digests' key."""
+    entries = list(_Recorder(written, tables, secrets, has_other_url).iter_entries(tables, written.data))
+    names = list_defined_names(entries)
+
+    def show(command: str) -> str:
+        return _shorten(mask_command(command, written.folder, names, secrets))
+
+    for entry in entries:
+        if entry["key"] in COMMAND_LIKE_KEYS:
+            entry["digest"] = digest_command(var_dir, entry.get("used", entry["value"]))
+            entry["value"] = show(entry["value"])
+            if "used" in entry:
+                entry["used"] = show(entry["used"])
+    return entries
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +101,8 @@ class _Recorder:
         if item:
             entry["item"] = item
         if has_variables or is_replaced:
-            entry["value"] = self._format(key, _map_texts(written, self._mask_defaults))
+            as_written = written if key in COMMAND_LIKE_KEYS else _map_texts(written, self._mask_defaults)
+            entry["value"] = self._format(key, as_written)
             entry["used"] = used_text
             names = (match[1] for match in REFERENCE.finditer(used_text) if match[1] in self.written.variables)
             if withheld := sorted({name for name in names if not name.startswith(_SUITE)}):
@@ -124,9 +140,9 @@ class _Recorder:
         return bool(_QUANTITY.fullmatch(value)) or is_url(value) or any(value in text for text in shown_texts)
 
     def _mask_defaults(self, text: str) -> str:
-        """Mask the default in `${PASSWORD:-secret}`, and in `--token ${T:-secret}`."""
+        """Mask the default in `${PASSWORD:-secret}`, and in `?token=${T:-secret}`."""
         with_defaults = substitute(text, lambda _reference: None)
-        masked = mask_command(with_defaults, self.secrets)
+        masked = mask(with_defaults, self.secrets)
 
         def mask_default(variable: re.Match[str]) -> str:
             name, default = variable.groups("")
@@ -136,20 +152,25 @@ class _Recorder:
         return VARIABLE.sub(mask_default, text)
 
     def _format(self, key: str, value: Any) -> str:
-        """Return a value as one masked line; a table or a list as JSON."""
+        """Return a value as one masked line; a table or a list as JSON. A command is left to `record_file`."""
         name = key.rpartition(".")[2]
         if value is None:
             return ""
+        if key in COMMAND_LIKE_KEYS:
+            return str(value)
         if name == "body" and isinstance(value, str):
             value = parse_collection(value)
         if name == "headers":
             value = {header.lower(): content for header, content in value.items()}
 
-        text = mask_entry_value(key, value, self.secrets)
-        if len(text) <= _LONGEST:
-            return clean(text, _LONGEST)
-        digest = hashlib.sha256(text.encode(errors="replace")).hexdigest()[:12]
-        return f"{clean(text, _LONGEST)} {digest}"
+        return _shorten(mask_entry_value(key, value, self.secrets))
+
+
+def _shorten(text: str) -> str:
+    if len(text) <= _LONGEST:
+        return clean(text, _LONGEST)
+    digest = hashlib.sha256(text.encode(errors="replace")).hexdigest()[:12]
+    return f"{clean(text, _LONGEST)} {digest}"
 
 
 def _iter_texts(value: Any) -> Iterator[str]:

@@ -19,6 +19,7 @@ def _setproctitle(monkeypatch):
         ("-b redis://:canary@db/0 worker", "-b *** worker"),
         ("--ssl-keyfile-password canary shop:web", "--ssl-keyfile-password *** shop:web"),
         ("--env=DBPASS=canary --workers=2", "*** --workers=2"),
+        ("-e SEED=trompeta -e DEBUG=1", "-e *** -e DEBUG=1"),
         ("--login from-environment", "--login ***"),
         ("--login=Zq87xCanaryZq87xCanaryZq87x", "***"),
         ("--db app:canary@db -P solo", "--db *** -P solo"),
@@ -28,10 +29,16 @@ def _setproctitle(monkeypatch):
 def test_an_argument_that_may_be_a_secret_is_masked(monkeypatch, arguments, recorded):
     monkeypatch.setenv("API_KEY", "from-environment")
     monkeypatch.setenv("SHOP_DBPASS", "pytest")
-    monkeypatch.setattr(sys, "orig_argv", ["python", "serve.py", *arguments.split()])
+    monkeypatch.setattr(sys, "orig_argv", ["python", "bin/gunicorn", *arguments.split()])
     launch = describe_launch()
-    assert launch["command"] == [sys.executable, "serve.py", *recorded.split()]
+    assert launch["command"] == [sys.executable, "bin/gunicorn", *recorded.split()]
     assert launch["variables"]["SHOP_DBPASS"] == "***"
+
+
+def test_an_own_script_records_only_options_quantities_modules_and_paths(monkeypatch):
+    arguments = ["worker", "--count=2", "-p", "8000", "pytest", __file__]
+    monkeypatch.setattr(sys, "orig_argv", ["python", "-u", "serve.py", *arguments, "trompeta", "--seed=girasol"])
+    assert describe_launch()["command"] == [sys.executable, "-u", "serve.py", *arguments, "***", "***"]
 
 
 @pytest.mark.parametrize("original", [[], ["python", "-c", "from multiprocessing.spawn import spawn_main"]])

@@ -190,7 +190,6 @@ def test_no_format_shows_the_password_of_a_stored_command(tmp_path, form):
     after = write_side(tmp_path / "b", monitored(0.3), requirement="detection_p50<1s", **commands)
     output = compare(before, after, "--format", form).output
     assert "tr0mpeta" not in output + "".join(page.read_text(encoding="utf-8") for page in after.glob("*.html"))
-    assert ("Léala antes de compartirla" in output) is (form in ("text", "html"))
 
 
 def test_an_inconclusive_side_has_its_reason(show):

@@ -35,7 +35,7 @@ body_file = "order.json"
 where = { "/paid" = true }
 [[fault]]
 name = "crash"
-inject = "./stop ${VICTIM:-payments}"
+inject = "./ctl stop ${VICTIM:-payments}"
 undo = "./start payments"
 [[fault]]
 name = "unused"
@@ -54,11 +54,16 @@ that = ["service>=99%"]
 """
 
 
-def own_run(text=FILE, *, variables=None, url="", files=None, left_out=(), is_cut=False, **plan):
+@pytest.fixture(autouse=True)
+def _keep_digest_keys_apart(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def own_run(text=FILE, *, variables=None, url="", files=None, left_out=(), is_cut=False, var_dir="var", **plan):
     system = parse_system(text, Path("experiment.toml"), (variables or {}).get)
     recorded = {
         "experiment": system.tables.name,
-        "experiment_file": (system.at(url) if url else system).list_entries(),
+        "experiment_file": (system.at(url) if url else system).list_entries(Path(var_dir)),
         "system_files": {"digests": files or {}, "left_out": list(left_out), "is_cut": is_cut},
         "made_with": MADE_WITH,
         "fault": CRASH,
@@ -128,7 +133,7 @@ def test_names_spellings_credentials_and_unused_faults_are_no_difference(old, ne
 @pytest.mark.parametrize(
     ("old", "new", "fault", "of_test", "of_system"),
     [
-        ("./stop ${", "./stpo ${", CRASH, ["inject del fallo «crash»"], []),
+        ("./ctl stop ${", "./clt stop ${", CRASH, ["inject del fallo «crash»"], []),
         ("/pay", "/pay?cached=1", CRASH, ["[put] url"], []),
         ('where = { "/paid" = true }', "", CRASH, ["[request] where"], []),
         ("[monitor]", '[[setup]]\nurl = "http://127.0.0.1:5300/in"\n[monitor]', CRASH, ["[[setup]] 1, url"], []),
@@ -139,7 +144,7 @@ def test_names_spellings_credentials_and_unused_faults_are_no_difference(old, ne
         ("web.pid", "other.pid", KILL, ["pid_file del proceso «web»"], []),  # what the fault kills
         ("web.pid", "other.pid", CRASH, [], ["pid_file del proceso «web»"]),
         ("./serve", "./serve --watchdog", KILL, [], ["start del proceso «web»"]),
-        ("./stop ${", "./stpo ${", KILL, [], []),
+        ("./ctl stop ${", "./clt stop ${", KILL, [], []),
     ],
 )
 def test_an_edit_of_the_file_changes_the_test_or_the_system_and_no_exit_code(old, new, fault, of_test, of_system):
@@ -174,12 +179,14 @@ def test_a_load_without_a_fault_does_not_depend_on_the_monitor():
     ],
 )
 def test_what_an_earlier_release_masked_otherwise_is_no_change(key, written, stored):
-    old = '"./stop ${VICTIM:-payments}"' if key == "fault.inject" else '_file = "order.json"'
+    old = '"./ctl stop ${VICTIM:-payments}"' if key == "fault.inject" else '_file = "order.json"'
     new = json.dumps(written) if key == "fault.inject" else f" = {json.dumps(written)}"
     before, after = edited(old, new), edited(old, new)
-    (entry,) = (entry for entry in before.plan["experiment_file"] if entry["key"] == key and "stock" not in str(entry))
+    entry = next(entry for entry in before.plan["experiment_file"] if entry["key"] == key)
     entry["value"] = stored
-    assert compare_experiments([before], [after]) == SAME
+    has_command = entry.pop("digest", None) is not None
+    unrecorded = ["lo enmascarado de inject del fallo «crash»"] if has_command else []
+    assert compare_experiments([before], [after]) == Differences([], [], [], unrecorded)
     real_change = compare_experiments([before], [own_run()])
     assert real_change.of_test
     assert "tr0mpeta" not in str(real_change)
@@ -205,7 +212,7 @@ def test_the_fault_is_compared_by_its_definition():
 
 def test_a_variable_is_compared_if_its_value_is_public_and_named_otherwise():
     public = compare_experiments([own_run()], [own_run(variables={"VICTIM": "stock"})])
-    assert public.of_test == [Difference("inject del fallo «crash»", "./stop payments", "./stop stock")]
+    assert public.of_test == [Difference("inject del fallo «crash»", "./ctl stop payments", "./ctl stop stock")]
     private = compare_experiments([own_run(variables={"VICTIM": "uno"})], [own_run(variables={"VICTIM": "dos"})])
     assert private == Differences([], [], [], ["el valor de ${VICTIM}"])
 
@@ -226,10 +233,22 @@ def test_the_suite_may_be_anywhere_but_not_be_asked_for_another_target(tmp_path)
     assert list_names(other_target) == (["[put] url"], [])
 
 
+def test_a_change_under_a_mask_is_noticed_with_a_common_key_and_named_as_unknown_without_one():
+    before = edited("./start payments", "./seed trompeta")
+    (difference,) = compare_experiments([before], [edited("./start payments", "./seed girasol")]).of_test
+    assert difference == ("undo del fallo «crash»", "./seed *** (variante 1)", "./seed *** (variante 2)")
+
+    elsewhere = edited("./start payments", "./seed girasol", var_dir="other")
+    differences = compare_experiments([before], [elsewhere])
+    assert differences.of_test == []
+    assert "lo enmascarado de undo del fallo «crash»" in differences.unrecorded
+    assert compare_experiments([before], [edited("./start payments", "./sow x", var_dir="other")]).of_test
+
+
 def test_a_long_value_is_shown_where_it_differs():
-    before, after = (edited("./start payments", f"./start {'x ' * 200}{name}") for name in ("one", "two"))
+    before, after = (edited("./start payments", f"./start {'-x ' * 200}--{name}") for name in ("one", "two"))
     (difference,) = compare_experiments([before], [after]).of_test
-    assert (difference.before[-5:], difference.after[-5:]) == ("x one", "x two")
+    assert (difference.before[-5:], difference.after[-5:]) == ("--one", "--two")
     assert len(difference.before) < 50
 
 
@@ -265,7 +284,7 @@ def test_a_file_that_the_request_sends_is_part_of_the_test():
     ],
 )
 def test_a_script_that_inject_runs_is_part_of_the_test(inject, file, is_test):
-    before, after = (edited("./stop ${VICTIM:-payments}", inject, files={file: digest}) for digest in "12")
+    before, after = (edited("./ctl stop ${VICTIM:-payments}", inject, files={file: digest}) for digest in "12")
     assert list_names(compare_experiments([before], [after])) == ([f"script del fallo, {file}"] if is_test else [], [])
 
 

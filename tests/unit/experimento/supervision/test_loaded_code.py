@@ -230,7 +230,10 @@ def test_the_code_is_unknown_without_a_record(suite):
     assert suite.describe() == {}
 
 
-def test_services_and_extra_workers_are_recorded_without_secrets():
-    spare = ChildSpec("spare", ("/opt/bin/serve", "--password", "hunter2222"), WORKERS, bool, is_service=True)
-    services = provenance.describe_services([CALLCENTER, replace(CALLCENTER, name="callcenter-2"), spare])
-    assert services == {"callcenter-2": " ".join(CALLCENTER.argv), "spare": "serve --password ***"}
+def test_services_and_extra_workers_are_recorded_without_secrets(tmp_path):
+    spare = ChildSpec(
+        "spare", ("/opt/bin/serve", "trompeta", "--password", "hunter2222"), WORKERS, bool, is_service=True
+    )
+    described = provenance.describe_services([CALLCENTER, replace(CALLCENTER, name="callcenter-2"), spare], tmp_path)
+    assert described["services"] == {"callcenter-2": " ".join(CALLCENTER.argv), "spare": "serve *** --password ***"}
+    assert described["service_digests"].keys() == described["services"].keys()

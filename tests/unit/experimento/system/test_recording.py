@@ -91,19 +91,29 @@ def test_a_variable_stays_as_written_and_only_a_public_value_is_added():
         "value": "./stop ${WHO} ${WAIT} ${API_TOKEN}",
         "used": "./stop ${WHO} 3 ***",
         "withheld": ["WHO"],
+        "digest": "",
     }
 
 
 def test_the_password_of_one_command_is_masked_wherever_it_appears():
     entries = record(FAULT.replace('"true"', '"./start tr0mpeta-azul"') + 'inject = "echo tr0mpeta-azul | sudo -S x"')
-    assert "tr0mpeta" not in json.dumps(entries) + secrets.mask("sh: tr0mpeta-azul: not found")
+    assert "tr0mpeta" not in json.dumps(entries)
 
 
-@pytest.mark.parametrize(
-    "command", ["supervisorctl stop api; docker run -p 8080:80 web", "redis-cli save && ls -a data"]
-)
-def test_a_programs_password_option_ends_with_its_command(command):
-    assert {"key": "fault.inject", "item": "crash", "value": command} in record(FAULT + f'inject = "{command}"')
+def test_a_command_shows_the_names_and_paths_that_the_file_and_its_folder_have(tmp_path):
+    (tmp_path / "data").mkdir()
+    text = FAULT + 'inject = "./break crash shop data 5300 trompeta"'
+    entries = parse_system(text, tmp_path / "experiment.toml", {}.get).list_entries(tmp_path / "var")
+    assert "./break crash shop data 5300 ***" in [entry["value"] for entry in entries]
+
+
+def test_only_the_owner_of_the_key_can_repeat_the_digest_of_a_command(tmp_path):
+    def digest_inject(password, var):
+        system = parse_system(FAULT + f'inject = "./seed {password}"', Path("experiment.toml"), {}.get)
+        return next(entry["digest"] for entry in system.list_entries(tmp_path / var) if entry["key"] == "fault.inject")
+
+    assert digest_inject("trompeta", "mine") == digest_inject("trompeta", "mine") != digest_inject("girasol", "mine")
+    assert digest_inject("trompeta", "mine").split(":")[1] != digest_inject("trompeta", "yours").split(":")[1]
 
 
 def test_a_long_body_is_cut_but_its_end_still_counts():

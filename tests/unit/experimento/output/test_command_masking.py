@@ -1,0 +1,113 @@
+"""A command keeps only the words that are known to be harmless, and still says what it breaks."""
+
+import random
+import shlex
+
+import pytest
+
+from experimento.output.command_masking import mask_command, mask_output
+
+# PW is the secret.
+WITH_SECRET = [
+    "./seed PW",
+    "./admin.sh PW stop -p PW",
+    "python manage.py seed --user=PW PW",
+    "SEED=PW ./start.sh",
+    "export SEED=PW && ./start.sh",
+    "docker run -e SEED=PW --rm -p PW",
+    "docker exec db mysql -pPW",
+    "docker exec db ./seed PW",
+    "docker login -u PW -p PW",
+    "kubectl --token PW delete pod api-0",
+    "kubectl create secret generic PW --from-literal=PW",
+    "echo PW | sudo -S systemctl stop api",
+    "printf PW | \\\n  sudo -S reboot",
+    "(sleep 1; echo PW) | su -c reboot",
+    "sudo -S reboot <<< PW",
+    "sudo -S reboot <<EOF\nPW\nEOF",
+    "./stop.sh # PW",
+    "./stop.sh ${WHO:-PW}",
+    "./stop.sh $(./decode PW) `./decode PW` PW",
+    "supervisorctl -u PW -p PW stop api",
+    "redis-cli -a PW shutdown",
+    "redis-cli config set requirepass PW",
+    "rabbitmqctl change_password PW PW",
+    "htpasswd -b users PW PW && nginx -s reload",
+    "net use Z: \\\\db\\x PW /user:PW",
+    "curl -X POST -d PW http://127.0.0.1:5300/stop",
+    "curl -H PW http://127.0.0.1:5300/stop",
+]
+IN_A_WORD = [
+    "curl http://ana:PW@127.0.0.1:5300/PW/stop?k=PW",
+    "ssh db './seed PW'",
+    'sh -c "echo PW | sudo -S reboot"',
+    "psql -c \"alter user ana password 'PW'\"",
+    "expect -c 'spawn su; expect assword; send \"PW\\r\"'",
+    "./stop.sh 'PW",
+]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "docker compose stop replica-1",
+        "docker compose -f compose.yaml kill -s SIGKILL payments",
+        "docker stop -t 0 shop_db_1 && sleep 2",
+        "docker network disconnect shop_default shop-api-1",
+        "podman pause cache",
+        "kubectl -n shop delete pod -l app=payments --grace-period=0",
+        "kubectl scale deployment/payments --replicas=0",
+        "kubectl rollout restart deployment payments",
+        "sudo systemctl stop postgresql@15-main",
+        "systemctl --user kill -s SIGSTOP shop-worker.service",
+        "supervisorctl stop api; supervisorctl start api",
+        "python examples/replicas/replicas.py stop replica-2",
+        "./scripts/chaos.sh pause orders >> chaos.log 2>&1",
+        "kill -9 $(cat worker.pid)",
+        "pkill -f 'celery -A shop worker'",
+        "taskkill /F /IM node.exe",
+        "Stop-Service -Name Spooler",
+        "curl -X POST http://localhost:8000/fail",
+        "API_KEY=${API_KEY} ./stop.sh {id}",
+    ],
+)
+def test_an_ordinary_command_stays_whole(command):
+    assert mask_command(command) == command
+
+
+@pytest.mark.parametrize(
+    ("command", "shown"),
+    [
+        ("./seed hunter2", "./seed ***"),
+        ("./admin.sh trompeta stop -p girasol", "./admin.sh *** stop -p ***"),
+        ("echo 'hunter2' | sudo -S systemctl stop api", "echo *** | sudo -S systemctl stop api"),
+        ("./ctl stop api --token=abc", "./ctl stop api --token=***"),
+        ("./ctl stop ${DB_PASSWORD:-api}", "./ctl stop ${DB_PASSWORD:-***}"),
+        ("./unlock 7713", "./unlock ***"),
+    ],
+)
+def test_only_the_unknown_words_are_masked(command, shown):
+    assert mask_command(command) == shown
+    assert mask_command(shown) == shown
+
+
+def test_no_planted_secret_stays_in_a_command():
+    rng = random.Random(141)
+    for _draw in range(40):
+        word = "".join(rng.choice("bcdfglmprt") + rng.choice("aeiou") for _syllable in range(rng.randint(3, 6)))
+        plain = rng.choice([word, word.title(), word.upper(), f"{word}{rng.randint(0, 999)}", f"{word}-azul"])
+        awkward = rng.choice([f"mi {word} azul", f"{word}$!;|", f"it's {word}", f'"{word}"', f"ñ{word}"])
+        for command in WITH_SECRET + IN_A_WORD:
+            assert word not in mask_command(command.replace("PW", plain)).lower(), command
+        for command in WITH_SECRET:
+            assert word not in mask_command(command.replace("PW", shlex.quote(awkward))), command
+
+
+def test_a_known_secret_is_masked_even_in_the_place_of_a_service():
+    assert mask_command("./ctl stop trompeta", secrets=["trompeta"]) == "./ctl stop ***"
+
+
+def test_the_output_loses_the_arguments_that_it_repeats_and_keeps_its_cause():
+    output = "seed: cannot log in as 'trompeta': Connection refused"
+    assert mask_output(output, "./seed trompeta", None) == output.replace("trompeta", "***")
+    assert mask_output("no replica is left", "echo 'no replica is left' >&2; exit 1", None) == "no replica is left"
