@@ -23,7 +23,6 @@ from comun.config.addresses import is_rabbitmq
 from comun.config.settings import Settings, get_bare_environment
 from comun.errors import StoreUnavailable
 from comun.installation import ROOT
-from comun.secrets import mask
 from comun.text import clean
 from experimento.output.command_masking import mask_command
 from experimento.runs.digest_key import digest_command
