@@ -9,8 +9,8 @@ Enable it in the application module that both producers and workers import:
 To enable it without changing code, set `CELERY_LOADER=celery_accounting.loader:Loader` for every producer and worker.
 Celery's `imports` and `include` settings are not enough, because only workers read them.
 
-Task arguments are not recorded, except the one that `CELERY_ACCOUNTING_ID` names. Exception messages are, and may
-contain sensitive data: set `CELERY_ACCOUNTING_EXCEPTIONS=type` to record only the exception's type.
+Task arguments are not recorded, except the one that `CELERY_ACCOUNTING_ID` names. Nor are the values in an
+exception's message. Set `CELERY_ACCOUNTING_EXCEPTIONS=type` to record only the exception's type.
 
 By default a request's id is the one that Celery returns to the producer: the id of the last task. Override it with
 `request`, or set `CELERY_ACCOUNTING_ID` to an argument of the first task, by position (`0`) or name (`order_id`), or to

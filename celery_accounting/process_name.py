@@ -10,6 +10,8 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
+MASKS_VALUES = "m"  # ends the name of a process whose errors quote no values; earlier names end in a hexadecimal digit
+
 
 class ProcessName:
     """The latest name of this process. A forked child gets another."""
@@ -33,7 +35,7 @@ class ProcessName:
         return name
 
     def _renew(self) -> None:
-        name = f"{os.getpid()}.{_read_start_time()}-{_read_namespace()}-{os.urandom(4).hex()}"
+        name = f"{os.getpid()}.{_read_start_time()}-{_read_namespace()}-{os.urandom(4).hex()}{MASKS_VALUES}"
         self._pid = os.getpid()
         self._name = name
         self._is_taken = False

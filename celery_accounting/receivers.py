@@ -7,7 +7,6 @@ tests/integration/celery_accounting/test_celery_accounting.py.
 from __future__ import annotations
 
 import atexit
-import inspect
 import logging
 import os
 import re
@@ -15,28 +14,25 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
-from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
 from celery import current_app, signals, states
 from celery.exceptions import Ignore, MaxRetriesExceededError, Reject
 
-from celery_accounting import settings
 from celery_accounting.beat_record import BeatRecord
 from celery_accounting.canvas import chord_bodies, successors
 from celery_accounting.delays import record_delay
 from celery_accounting.delivery import consumed, describe
+from celery_accounting.error_text import describe_exception
 from celery_accounting.event import BROADCAST, ETA, IGNORED, REDELIVERED, REPLACED, REQUEUED, Kind
 from celery_accounting.identity import HEADER, belongs_to, carried_by, current
 from celery_accounting.journal import Journal
-from celery_accounting.masking import list_argument_secrets, mask_message, mask_values
 from celery_accounting.publisher_record import PublisherRecord
 from celery_accounting.stored_results import watch_lost_processes, watch_redelivery
 from celery_accounting.worker_record import WorkerRecord
 
 LONGEST_TEXT = 200  # maximum characters of an exception message
-_SCANNED_LENGTH = 4_096  # characters searched for credentials: a long token may reach past the recorded ones
 _DELAY = re.compile(r"^(?:[01]\.){28}")
 
 _log = logging.getLogger(__name__)
@@ -205,7 +201,7 @@ class Receivers:
         state = kwargs["state"]
         active_exception = sys.exc_info()[1]
         if active_exception is not outer_exception:  # includes SystemExit and greenlet timeouts
-            self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception, task=kwargs["task"]))
+            self.journal.write(Kind.FAILED, *columns, self._format_exception(active_exception))
         elif state in {states.SUCCESS, states.IGNORED}:
             result = kwargs["retval"]
             was_replaced = isinstance(result, Ignore) and str(result) == "Replaced by new task"  # Celery's message
@@ -234,7 +230,7 @@ class Receivers:
             return
         columns = _get_task_columns(task, request)
         if reason:
-            self.journal.write(Kind.RETRIED, *columns, self._format_exception(reason.exc or reason, task=task))
+            self.journal.write(Kind.RETRIED, *columns, self._format_exception(reason.exc or reason))
         else:  # the worker cancels running tasks when it loses the broker or shuts down
             self.journal.write(Kind.REJECTED, *columns, REQUEUED if task.acks_late else "cancelled")
 
@@ -247,7 +243,7 @@ class Receivers:
             return  # `_on_postrun` records rejections, since it knows whether they are requeued
         is_current_task = task.request.id == task_id  # false when the main process reports a lost pool child
         columns = _get_task_columns(task, task.request) if is_current_task else (task_id, "", "", "", task.name)
-        self.journal.write(Kind.FAILED, *columns, self._format_exception(exception, task=task))
+        self.journal.write(Kind.FAILED, *columns, self._format_exception(exception))
 
     @_never_raises
     def _on_revoked(self, kwargs: _SignalArgs) -> None:
@@ -337,40 +333,30 @@ class Receivers:
     def _describe_rejection(self, task: Any, reject: Reject) -> str:
         if reject.requeue:
             return REQUEUED if task.acks_late else "not requeued: acknowledged before"
-        return self._format_exception(reject, reject.reason, task)
+        return self._format_exception(reject, reject.reason)
 
-    @cached_property
-    def _secrets(self) -> list[str]:
-        """Read at the first failure, when the application has loaded its own `.env` file."""
-        return settings.list_own_secrets()
-
-    def _format_exception(self, exc: BaseException | None, reason: object = None, task: Any = None) -> str:
-        """Format an exception as `Type: message`, without credentials, such as those in the running task's arguments.
-
-        `reason` replaces the message.
-        """
+    def _format_exception(self, exc: BaseException | None, reason: object = None) -> str:
+        """Format an exception as `Type: message`, without its values. `reason` replaces the message."""
         if exc is None:
             return "unknown"
-        kind = type(exc).__name__
+        exc = _find_original(exc)
         if not self.exception_texts or isinstance(exc, MaxRetriesExceededError):  # its text quotes the arguments
-            return kind
-        try:
-            text = str(exc if reason is None else reason)
-        except Exception:  # noqa: BLE001 - a custom __str__ may raise anything
-            text = ""
-        secrets = [*self._secrets, *list_argument_secrets(_name_arguments(task) if task else ())]
-        text = mask_message(text[:_SCANNED_LENGTH], secrets)
-        if settings.records_effects():  # an injected error must not show what its effect's target hides
-            from celery_accounting.effects.targets import generalise_failed_path  # noqa: PLC0415 - only in a proof
-
-            text = mask_values(text, partial(generalise_failed_path, exc, task))
-        else:
-            text = mask_values(text)
-        return f"{kind}: {text}"[:LONGEST_TEXT] if text else kind
+            return type(exc).__name__
+        return describe_exception(exc, reason)[:LONGEST_TEXT]
 
 
 RECEIVERS = Receivers()
 """The process's single instance, so that repeated calls of `install` do not duplicate events."""
+
+
+def _find_original(exc: BaseException) -> BaseException:
+    """Return the exception being handled, if `exc` is what Celery has put in its place because it cannot be pickled."""
+    handled = sys.exc_info()[1]
+    for original in (handled, handled.__context__) if handled and not exc.__traceback__ else ():
+        is_wrapped = getattr(exc, "exc_cls_name", "") == type(original).__name__
+        if original and (is_wrapped or (isinstance(original, type(exc)) and original.args == exc.args)):
+            return original
+    return exc
 
 
 def _get_task_columns(task: Any, request: Any) -> _Columns:
@@ -383,16 +369,6 @@ def _is_awaited(message: Mapping[str, Any], body: Any) -> bool:
     running_id = _running.get()[0][0]
     canvas = body if body is message else body[2]  # protocol 1
     return message["id"] == running_id or bool(message.get("retries") or canvas.get("chord"))
-
-
-def _name_arguments(task: Any) -> list[tuple[str, object]]:
-    """Return the arguments of a task's current run, each with its parameter's name."""
-    args = task.request.args or ()
-    kwargs = task.request.kwargs or {}
-    try:
-        return list(inspect.signature(task.run).bind_partial(*args, **kwargs).arguments.items())
-    except (TypeError, ValueError):  # the call does not fit the task, which may be why it failed
-        return [("", args), ("", kwargs)]
 
 
 def _describe_attempt(task: Any, request: Any) -> str:

@@ -18,9 +18,7 @@ from hashlib import blake2b
 from pathlib import Path
 from types import ModuleType
 
-from celery_accounting.effects.modules import classify_module, get_package, is_application
 from celery_accounting.effects.names import find_payment_word, is_settings_module
-from celery_accounting.masking import BEFORE_A_VALUE
 from celery_accounting.pause import NAMED_EFFECTS
 from celery_accounting.secret_patterns import find_anchor, find_secrets, find_tokens, replace_spans
 from celery_accounting.settings import list_own_secrets
@@ -36,6 +34,8 @@ _PLAIN_WORDS = re.compile(
     """,
     re.VERBOSE,
 )
+# The part after one of these is always masked, as in `/users/ana`.
+_BEFORE_A_VALUE = re.compile(r"(?i)u|home|(?:user|username|account|customer|member|profile|token|secret|key|session)s?")
 _API_PREFIX = re.compile(r"v\d{1,2}|api")
 _PREFIXED_ID = re.compile(r"(?P<word>[a-z]{1,20})(?P<separator>[_.-])[^@]+")  # `order-17`, but no mail address
 _TEMPORARY_NAME = re.compile(r"tmp_(?!\d+$)[a-z0-9_]{7}")  # one in 37 of `tempfile`'s names looks like a prefixed id
@@ -83,7 +83,7 @@ def find_masked_payment(host: str, path: str, target: str) -> str:
     previous_part = ""
     for part in path[:_MAX_INPUT].split("/"):
         is_address = "@" in part or "%40" in part
-        if not (is_address or BEFORE_A_VALUE.fullmatch(previous_part)):
+        if not (is_address or _BEFORE_A_VALUE.fullmatch(previous_part)):
             names.append(part)
         previous_part = part
     word = find_payment_word(" ".join(names))
@@ -102,20 +102,6 @@ def name_file(path: str, files: tuple[str, ...], folder: Path) -> str:
     if target != fuller_target and _is_named(f"file {fuller_target}", folder):
         return fuller_target
     return target
-
-
-def generalise_failed_path(error: BaseException, task: object, path: str) -> str:
-    """Mask a URL's path in an error's text as in a target. The calling code is the application's in the traceback."""
-    task_package = get_package(type(task).__module__)
-    task_module = sys.modules.get(type(task).__module__)
-    files = {getattr(task_module, "__file__", None) or ""}  # Celery's copy of an error has no traceback
-    traceback = error.__traceback__
-    while traceback:
-        module = classify_module(traceback.tb_frame.f_globals)
-        if is_application(module, task_package):
-            files.add(module.file)
-        traceback = traceback.tb_next
-    return _generalise(path, tuple(files))
 
 
 def hash_effect_name(name: str) -> str:
@@ -224,7 +210,7 @@ def _generalise(text: str, files: tuple[str, ...], route: str = "") -> str:
     previous_part = ""
     for index in range(0, len(pieces), 2):
         part = pieces[index]
-        if part and BEFORE_A_VALUE.fullmatch(previous_part):
+        if part and _BEFORE_A_VALUE.fullmatch(previous_part):
             pieces[index] = "*"
         elif part:
             pieces[index] = _generalise_part(part, files, route)

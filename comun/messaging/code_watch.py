@@ -20,9 +20,8 @@ from typing import Any, ParamSpec, TypeVar
 import redis
 from celery.exceptions import TaskPredicate
 
-from celery_accounting.masking import list_secrets
-from comun.config.settings import get_user_environment
-from comun.errors import MalformedMessage, StoreUnavailable, TaskMistake, WrongResult
+from celery_accounting import error_text
+from comun.errors import MalformedMessage, StoreUnavailable, SuiteError, TaskMistake, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
 from comun.messaging.missing_module import find_import_cure
@@ -246,9 +245,10 @@ def _locate_utf16_source() -> list[str]:
 
 
 def describe_exception(exc: BaseException) -> str:
-    """Return an exception's class and message. Edited code may quote any variable, such as `PAYMENTS_TOKEN`."""
-    secrets = list_secrets(get_user_environment())
-    return mask(f"{type(exc).__name__}: {exc}", secrets, end=_MAX_TEXT).removesuffix(": ")
+    """Return an exception's class and message, without the values that edited code puts into it."""
+    if type(exc).__module__ == SuiteError.__module__:  # the suite's own sentence, which its readers translate
+        return mask(f"{type(exc).__name__}: {exc}", end=_MAX_TEXT).removesuffix(": ")
+    return mask(error_text.describe_exception(exc))
 
 
 def _list_places(frames: Sequence[tuple[FrameType, int]]) -> list[str]:

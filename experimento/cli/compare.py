@@ -38,7 +38,6 @@ from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
 from experimento.output.terminal import echo, make_painter, measure_width, shorten_path
 from experimento.reports import formats as report
-from experimento.reports.provenance import advise_reading_edits
 from experimento.runs import records
 from experimento.runs.run_folder import Run
 
@@ -162,10 +161,7 @@ def command(
     if form == "text" and out is None:
         _print_with_page(comparisons, render_html, runs[-1], shows_all=shows_all)
     elif form == "html":
-        judged = _judge_all(comparisons)
-        _write_report(render_html(judged), form, out)
-        for advice in _list_reading_advice(judged):
-            echo(advice, err=True)
+        _write_report(render_html(_judge_all(comparisons)), form, out)
     else:
         _write_report(_render(comparisons, form), form, out)
     codes = {_decide_exit(comparison) for comparison in comparisons}
@@ -215,12 +211,7 @@ def _save_page(comparisons: Sequence[RunComparison], render_html: PageRenderer, 
     except ConfigurationError as exc:  # a stored requirement that this release cannot read
         return _("Aviso: {warning}", warning=exc)
     location = _("Página del antes y el después: {path}", path=shorten_path(path))
-    return "\n".join([*summarize_page(judged), *_list_reading_advice(judged), location])
-
-
-def _list_reading_advice(tests: Sequence[JudgedSides]) -> list[str]:
-    about_edits = advise_reading_edits(judged.run.plan.get("made_with", {}) for test in tests for judged in test.runs)
-    return [about_edits] if about_edits else []
+    return "\n".join([*summarize_page(judged), location])
 
 
 def _judge_all(comparisons: Sequence[RunComparison]) -> list[JudgedSides]:

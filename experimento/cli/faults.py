@@ -54,7 +54,6 @@ from experimento.output.terminal import (
     to_rich_table,
 )
 from experimento.processes.restart_plan import list_restart_warnings
-from experimento.reports.provenance import advise_reading_edits
 from experimento.runs import records
 from experimento.supervision import fault_history, rollback, services, windows
 from experimento.supervision.fault_events import lock_faults
@@ -390,8 +389,6 @@ def _run_locked_faults(
                     results.append(fault_run)
                     print_document(report.build_progress(fault_run))
                     _write_reports(results, load, folder, system)
-    if advice := advise_reading_edits(report.list_provenances(results)):
-        echo(advice, err=True)
     echo()
     page = str(shorten_path(folder / "faults.html"))
     rerun = _build_rerun_command(results, load)

@@ -3,12 +3,14 @@
 import html
 import json
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 from pydantic import TypeAdapter
 from pydantic_core import PydanticSerializationError
 
+from celery_accounting.standard_messages import mask_stored_error
 from comun import files
 from comun.errors import ConfigurationError
 from comun.formats import check_version
@@ -16,6 +18,7 @@ from comun.i18n.language import _
 from comun.inputs.text_reader import TooLarge, UnreadableText, read_text, refuse_if_out_of_memory
 from experimento.diagnosis.acceptance import Coverage
 from experimento.diagnosis.model import VERSION, DiagnosisReport, judge_risks
+from experimento.output.source_masking import mask_fragment
 from experimento.output.terminal import echo
 from experimento.runs.validation import check_memory_for_models
 
@@ -23,6 +26,10 @@ DOCUMENT = "diagnosis.json"
 PAGE = "diagnosis.html"
 JUNIT = "junit.xml"
 _OFFER = re.compile(r" ([0-9]{1,6}),[^<0-9]*(?:<[^<>]*>\s*)+(\[\[accept]][^<]*)")  # as release 1.6 wrote it
+MESSAGE_KEYS = ("events", "evidence", "failure", "later_failure", "why")  # their texts may be `Type: message`
+VALUE_KEYS = ("file_paths",)
+# A whole text, or the end of one of the suite's sentences.
+_QUOTED_ERROR = re.compile(r"(?s)(?:^\w+|\b(?:[A-Z]+[a-z\d]+){2,}|\b(?:OSError|Exception|Reject|Retry)): .*")
 _MAX_SIZE = 2**28  # bytes; the proof of a request with hundreds of effects takes several megabytes
 _REPORT = TypeAdapter(DiagnosisReport)
 
@@ -80,7 +87,7 @@ def read_report(folder: Path) -> DiagnosisReport:
             document = json.loads(read_text(path, limit=_MAX_SIZE))
             check_version(path, document["version"], VERSION)
             check_memory_for_models(path.stat().st_size)
-            report = _REPORT.validate_python(document)
+            report = _REPORT.validate_python(document if document.get("is_masked") else _mask_values(document))
         judge_risks(report)  # reads the stored findings
         Coverage(report)  # and their effects
     except TooLarge:
@@ -88,6 +95,31 @@ def read_report(folder: Path) -> DiagnosisReport:
     except (OSError, UnreadableText, ValueError, LookupError, TypeError, AttributeError, RecursionError) as exc:
         raise ConfigurationError(_("{path}: no es un diagnóstico legible", path=path)) from exc
     return report
+
+
+def _mask_values(document: dict[str, Any]) -> dict[str, Any]:
+    """Return the diagnosis of an earlier release without the values in its errors and its excerpts."""
+    sources = [{**excerpt, "lines": mask_fragment(excerpt["lines"])} for excerpt in document.get("sources", ())]
+    return {**map_texts(document, mask_earlier_error), "sources": sources}
+
+
+def mask_earlier_error(text: str, key: str) -> str:
+    """Mask the error that a text of an earlier release's diagnosis may end with."""
+    if key not in (*MESSAGE_KEYS, "error"):
+        return text
+    return _QUOTED_ERROR.sub(lambda error: mask_stored_error(error[0]), text)
+
+
+def map_texts(node: Any, change: Callable[[str, str], str], key: str = "") -> Any:
+    """Return JSON with each text changed. `change` also gets its key, or the enclosing one that may hold values."""
+    if isinstance(node, str):
+        return change(node, key)
+    if isinstance(node, list) and key != "operations":  # those hold only digests, and are most of the file
+        return [map_texts(item, change, key) for item in node]
+    if isinstance(node, dict):
+        is_enclosed = key in (*MESSAGE_KEYS, *VALUE_KEYS)
+        return {name: map_texts(value, change, key if is_enclosed else name) for name, value in node.items()}
+    return node
 
 
 def find_earlier_report(out: Path, report: DiagnosisReport) -> DiagnosisReport | None:

@@ -154,6 +154,7 @@ class DiagnosisReport:
     brief_tasks: tuple[str, ...] = ()  # those that would get omitted trials if they were in `long_tasks`
     damaged_requests: tuple[DamagedRequest, ...] = ()
     scheduled_tasks: Mapping[str, str] = field(default_factory=dict)  # by id, those that the proof did not wait for
+    is_masked: bool = True  # absent in earlier releases, whose errors and excerpts hold values
 
     @property
     def with_crashes(self) -> bool:

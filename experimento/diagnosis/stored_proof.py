@@ -6,7 +6,7 @@ If `diagnosis.json` has the message, the file also keeps its digest, by which a 
 
 import json
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache
 from hashlib import blake2b
@@ -25,6 +25,7 @@ from comun.inputs.text_reader import refuse_if_out_of_memory
 from comun.reasons import describe_error
 from experimento.causes.model import Deployment
 from experimento.diagnosis import history
+from experimento.diagnosis.history import MESSAGE_KEYS, VALUE_KEYS, map_texts, mask_earlier_error
 from experimento.diagnosis.model import DiagnosisReport
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.evidence import Evidence
@@ -40,8 +41,6 @@ _TRIAL_KEYS = (
     *("setup", "put", "request", "hop", "witness", "process", "require.deadline"),
     *("app.ignore", "app.errors", "app.overlaps", "app.longest", "app.consumer_timeout"),
 )
-_MESSAGE_KEYS = ("events", "evidence", "failure", "later_failure", "why")  # their texts may be `Type: message`
-_VALUE_KEYS = ("file_paths",)
 _REFERENCE = re.compile(r"(?s)(.*) #([0-9a-f]{16})")
 
 
@@ -75,22 +74,21 @@ def hash_trial_keys(system: System) -> dict[str, str]:
 
 def write_proof(folder: Path, proof: StoredProof, report: DiagnosisReport) -> None:
     """Save the evidence of a report, for its owner only. Raises OSError."""
-    quoted = _index_texts(report)
+    quoted = _index_texts(json.loads(history.render_json(report)))
 
     def hide(text: str, key: str) -> str:
-        if key not in (*_MESSAGE_KEYS, *_VALUE_KEYS):
+        if key not in (*MESSAGE_KEYS, *VALUE_KEYS):
             return text
-        shown = "" if key in _VALUE_KEYS else text.partition(": ")[0]
+        shown = "" if key in VALUE_KEYS else text.partition(": ")[0]
         return f"{shown} #{_hash(text)}" if shown != text and _hash(text) in quoted else shown
 
     document = _make_adapter().dump_python(proof, mode="json", exclude_defaults=True)
-    files.replace(folder / EVIDENCE, json.dumps(_map_texts(document, hide), separators=(",", ":")) + "\n")
+    files.replace(folder / EVIDENCE, json.dumps(map_texts(document, hide), separators=(",", ":")) + "\n")
 
 
 def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
     """Read the evidence of a report. Raises ConfigurationError."""
     path = folder / EVIDENCE
-    quoted = _index_texts(report)
     adapter = _make_adapter()
 
     def restore(text: str, _key: str) -> str:
@@ -98,10 +96,11 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
         return quoted.get(match[2], match[1]) if match else text
 
     try:
+        quoted = _index_texts(files.read_json(folder / history.DOCUMENT))
         document = files.read_json(path)
         check_version(path, document["version"], VERSION)
         with refuse_if_out_of_memory(path):
-            document = _map_texts(document, restore)
+            document = map_texts(document, restore)
             check_memory_for_models(path.stat().st_size)
             proof = adapter.validate_python(document)
     except OSError as exc:
@@ -118,23 +117,15 @@ def _make_adapter() -> TypeAdapter[StoredProof]:
     return TypeAdapter(StoredProof)
 
 
-def _index_texts(report: DiagnosisReport) -> dict[str, str]:
-    """Return every text of a report, by its digest."""
+def _index_texts(document: dict[str, Any]) -> dict[str, str]:
+    """Return every text of a diagnosis, by the digest of its stored form."""
     texts: dict[str, str] = {}
-    _map_texts(json.loads(history.render_json(report)), lambda text, _key: texts.setdefault(_hash(text), text))
+
+    def add(text: str, key: str) -> str:
+        return texts.setdefault(_hash(text), text if document.get("is_masked") else mask_earlier_error(text, key))
+
+    map_texts(document, add)
     return texts
-
-
-def _map_texts(node: Any, change: Callable[[str, str], str], key: str = "") -> Any:
-    """Return JSON with each text changed. `change` also gets its key, or the enclosing one that may hold values."""
-    if isinstance(node, str):
-        return change(node, key)
-    if isinstance(node, list) and key != "operations":  # those hold only digests, and are most of the file
-        return [_map_texts(item, change, key) for item in node]
-    if isinstance(node, dict):
-        is_enclosed = key in (*_MESSAGE_KEYS, *_VALUE_KEYS)
-        return {name: _map_texts(value, change, key if is_enclosed else name) for name, value in node.items()}
-    return node
 
 
 def _hash(text: str) -> str:

@@ -14,6 +14,7 @@ from celery_accounting.event import VERSION, Event, parse
 from comun.brokers.health import is_probe
 from comun.inputs.text_reader import decode_line, detect_encoding, stream_lines
 from experimento.journal.gaps import Gap
+from experimento.journal.tasks import WITH_ERROR, mask_detail
 
 SUFFIX = ".tsv"
 LOAD_FOLDER = "load-generator"  # inside a journal folder; it records the messages that `[put] task` published
@@ -139,4 +140,4 @@ def read_events(source: BinaryIO, path: Path, segment: Segment, kind: str = "") 
                 with suppress(ValueError):
                     event = parse(line.removesuffix("\r"))
                     if event.time.isdecimal() and kind in ("", event.kind) and not is_probe(event.task):
-                        yield event
+                        yield event._replace(detail=mask_detail(event)) if event.kind in WITH_ERROR else event

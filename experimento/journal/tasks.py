@@ -12,6 +12,8 @@ from sys import intern
 from typing import NamedTuple
 
 from celery_accounting.event import BROADCAST, IGNORED, REDELIVERED, REPLACED, REQUEUED, Event, Kind, Successor
+from celery_accounting.process_name import MASKS_VALUES
+from celery_accounting.standard_messages import mask_stored_error
 from comun.secrets import mask
 
 SECOND = 1_000_000  # a journal's times are in microseconds
@@ -20,7 +22,7 @@ _COUNTERS = {  # (kind, detail) → counter; other events use the counter named 
     ("finished", REPLACED): "replaced",
     ("finished", IGNORED): "ignored",
 }
-_WITH_ERROR = frozenset(("failed", "rejected", "retried"))  # kinds whose detail may quote an exception
+WITH_ERROR = frozenset(("failed", "rejected", "retried"))  # kinds whose detail may quote an exception
 _ATTEMPT = re.compile(r"attempt (\d{1,3})")
 ANNOTATIONS = (Kind.EXPIRES, Kind.EXPECTS)  # they add to a known task, and leave its times alone
 _KINDS = frozenset(map(str, Kind)) - {str(Kind.WORKER)}
@@ -128,7 +130,7 @@ class Task:
             self.queue = intern(event.detail) or self.queue
             self.resent += kind == "published" and self._is_resent(event, process)
         else:
-            detail = mask(event.detail) if kind in _WITH_ERROR else event.detail  # older journals may hold secrets
+            detail = mask_detail(event) if kind in WITH_ERROR else event.detail
             self._record_worker_event(counter, detail, process)
             if len(self.steps) < _MAX_STEPS:
                 self.steps += (WorkerEvent(intern(kind), time, process, detail),)
@@ -224,6 +226,11 @@ class Task:
     def is_unseen(self) -> bool:
         """Whether no journal has a worker event for it."""
         return not self.process
+
+
+def mask_detail(event: Event) -> str:
+    """Return the error of an event. Earlier agents recorded the values in its message."""
+    return mask(event.detail if event.process.endswith(MASKS_VALUES) else mask_stored_error(event.detail))
 
 
 def parse_time(text: str) -> float:

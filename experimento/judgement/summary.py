@@ -78,6 +78,7 @@ from experimento.judgement.unmeasured import drop_unmeasured_figures, mark_share
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
 from experimento.judgement.wording import explain_renewals
+from experimento.runs.edits import list_masked_problems
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
@@ -366,7 +367,7 @@ def _add_notes(summary: Summary, facts: _Facts) -> None:
         summary["resolution_note"] = resolution
     if served_latencies := summarize_served_latencies(facts.measures, summary["latency"]):
         summary["served_latency"] = served_latencies
-    if problems := run.plan.get("problems"):
+    if problems := list_masked_problems(run.plan):
         summary["problems"] = [clean(problem, MAX_MESSAGE_LENGTH) for problem in problems]
 
     # By default `lost==0` is required too. It is left out for a system without records, and the report must say so.

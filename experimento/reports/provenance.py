@@ -1,6 +1,6 @@
 """Describe a run's provenance for the reports: load, machine, clock, code, versions and settings."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from comun.i18n.figures import THIN, count, decimal
@@ -115,13 +115,6 @@ def build_edit_section(made_with: Provenance) -> Document:
         else:
             blocks.append(Paragraph([_("Los cambios de este archivo no se guardaron.")], Emphasis.NOTE))
     return [Section(_("Cambios en el código"), blocks, anchor="edits")] if blocks else []
-
-
-def advise_reading_edits(provenances: Iterable[Provenance]) -> str:
-    """Return a reminder if a page about these runs shows code, because no masker finds every secret."""
-    if not any(edit["diff"] for made_with in provenances for edit in list_edits(made_with)):
-        return ""
-    return _("La página muestra su código editado. Léalo antes de compartirla: puede quedar algún secreto.")
 
 
 def list_provenance_rows(run: RunInfo) -> list[tuple[str, str]]:

@@ -1,10 +1,17 @@
 """Read what a run recorded about the code that it tested."""
 
+import re
+from collections.abc import Mapping
+from typing import Any
+
+from celery_accounting.standard_messages import mask_stored_error
 from comun.i18n.language import _
 from comun.secrets import mask_registered
 from comun.text import clean, escape_lines
 from experimento.output.source_masking import mask_diff
 from experimento.runs.models import Edit, Provenance, SystemFiles
+
+_ROLE_ERROR = re.compile(r"(\.py:\d+[^:]*: )(\w+: .*)", re.DOTALL)  # a role's line, and then `Type: message`
 
 
 def list_edits(made_with: Provenance) -> list[Edit]:
@@ -13,9 +20,17 @@ def list_edits(made_with: Provenance) -> list[Edit]:
 
 
 def clean_edit(edit: Edit) -> Edit:
-    """Return an edit that is safe to show. One without a digest was stored with weaker masking."""
-    diff = edit["diff"] if "digest" in edit else mask_diff(edit["diff"])
+    """Return an edit that is safe to show. Earlier releases stored its strings and comments."""
+    diff = edit["diff"] if edit.get("is_masked") else mask_diff(edit["diff"])
     return {**edit, "file": clean(edit["file"]), "diff": escape_lines(mask_registered(diff))}
+
+
+def list_masked_problems(plan: Mapping[str, Any]) -> list[str]:
+    """Return a run's problems. Earlier releases stored the values in the exceptions of edited roles."""
+    problems: list[str] = plan.get("problems", [])
+    if plan.get("are_problems_masked"):
+        return problems
+    return [_ROLE_ERROR.sub(lambda error: error[1] + mask_stored_error(error[2]), problem) for problem in problems]
 
 
 def warn_of_edits_during_load(files: SystemFiles | None) -> list[str]:

@@ -37,7 +37,8 @@ class Edit(TypedDict):
 
     file: Text  # relative to the project
     diff: Text  # unified, masked and limited in size; empty if it was not stored
-    digest: NotRequired[Text]  # absent in release 1.9.0, whose diffs may hold secrets
+    digest: NotRequired[Text]  # absent in release 1.9.0
+    is_masked: NotRequired[bool]  # absent in earlier releases, whose diffs hold strings and comments
     is_ignored: NotRequired[bool]  # git ignores the file, so it has no diff
 
 
@@ -175,6 +176,7 @@ class RunPlan(TypedDict, total=False):
     warnings: list[Text]
     stalled: bool  # after the load, the suite could not answer checks until someone started one of its parts
     problems: list[Text]  # parts of the suite that were not running after the load, each with its cure
+    are_problems_masked: bool  # absent in earlier releases, whose problems quote the values of exceptions
 
 
 class Sample(TypedDict, total=False):

@@ -165,7 +165,7 @@ class CodeRecorder:
 
     def _describe_edit(self, name: str, source: str) -> Edit:
         path = self._root / name
-        edit: Edit = {"file": name, "diff": "", "digest": digest_code(source)}
+        edit: Edit = {"file": name, "diff": "", "digest": digest_code(source), "is_masked": True}
         if name not in self._shipped and is_ignored_by_git(path, self._root):  # that is where people keep secrets
             edit["is_ignored"] = True
         elif path.resolve().is_relative_to(self._root.resolve()):  # a link may lead anywhere

@@ -12,6 +12,7 @@ from importlib.util import decode_source
 from pathlib import Path
 
 from comun.installation import ROOT
+from comun.secrets import MASK
 from comun.text import escape_lines
 from experimento.output.source_masking import mask_source, split_lines
 from experimento.supervision.provenance import run_git
@@ -36,6 +37,7 @@ _COPIED = (
     "comun/messages.py",
 )
 _HEADER = re.compile(r"^==> (\S+) <==\n", re.MULTILINE)
+_COMMENT_LINE = re.compile(r"^([ \t]*#).*\w.*", re.MULTILINE)
 
 
 def list_edited_files(root: Path = ROOT) -> list[str]:
@@ -98,11 +100,7 @@ def build_diff(name: str, source: str, secrets: Sequence[str] = (), root: Path =
     if original is None or len(source) > _MAX_SOURCE_LENGTH:
         return ""
     original_lines = split_lines(original)
-    public_lines = set(original_lines)  # masking one of these would show it as edited
-    masked_lines = [
-        line if line in public_lines else masked
-        for line, masked in zip(split_lines(source), mask_source(source, secrets), strict=True)
-    ]
+    masked_lines = mask_source(source, secrets, original)
     diff = "\n".join(difflib.unified_diff(original_lines, masked_lines, f"a/{name}", f"b/{name}", lineterm=""))
     if len(diff) > MAX_DIFF_LENGTH:
         diff = f"{diff[:MAX_DIFF_LENGTH]}\n… (+{len(diff) - MAX_DIFF_LENGTH})"
@@ -124,4 +122,5 @@ def _read_copies(name: str, root: Path) -> Iterator[str]:
     if name in copies:
         yield copies[name]
     if commit := run_git(root, "rev-list", "-1", "HEAD", "--", str(DIGESTS)).decode().strip():
-        yield _decode(run_git(root, "cat-file", "blob", f"{commit}:./{name}"))
+        committed = _decode(run_git(root, "cat-file", "blob", f"{commit}:./{name}"))
+        yield _COMMENT_LINE.sub(rf"\1 {MASK}", committed)  # the digest ignores them, so they may be the user's

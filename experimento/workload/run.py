@@ -190,6 +190,7 @@ def conclude_run(
             plan["warnings"].append(_("no se concilia, se juzga solo lo que vio el cliente: {why}", why=exc))
     if isinstance(evidence, SuiteEvidence):
         plan |= evidence.find_problems(folder, run_records) | evidence.find_surplus_checks(run_records)
+        plan["are_problems_masked"] = True
     start = min([plan["started"], *(record.intended for record in run_records)])
     plan["events_from"], run_events = evidence.happened(start, Clock().now())  # includes the wait for late requests
     events.write_events(folder, run_events)

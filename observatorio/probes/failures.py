@@ -3,26 +3,18 @@
 An exception's text can quote a URL, a header or a response, so causes use error codes and class names instead.
 """
 
-import dis
 import errno
-import re
 import socket
 import ssl
 import traceback
 from collections.abc import Iterator
-from types import TracebackType
 from typing import NamedTuple
 
+from celery_accounting.error_text import describe_exception
 from comun.causes import Cause, Code
 from comun.reasons import DURING_LOOKUP, is_exhausted
-from comun.secrets import is_secret
 
-# Python's own messages for these errors name identifiers and types, never values.
-_PROGRAMMING_ERRORS = (
-    *(NameError, UnboundLocalError, AttributeError, TypeError, ImportError, ModuleNotFoundError),
-    *(IndexError, ZeroDivisionError, RecursionError),
-)
-_PROSE = re.compile(r"(?:[^\W\d_]{1,16}[,.!]?(?: |$)){1,20}")
+_MAX_SUMMARY = 200  # characters
 _MAX_CHAINED = 8  # exceptions examined in one chain
 _MAX_FRAMES = 30  # innermost frames shown for each exception
 
@@ -77,10 +69,11 @@ def classify_timeout(exc: BaseException, host: str, seconds: float) -> Cause:
 
 
 def summarize_exception(exc: BaseException) -> str:
-    """Return an exception's class name, with its message if that cannot hold a secret."""
+    """Return an exception's class name, with its error code or the words that the code wrote."""
     name = type(exc).__name__
-    message = _extract_safe_message(exc)
-    return f"{name}: {message}" if message else name
+    if isinstance(exc, OSError) and not isinstance(exc, ssl.SSLError | socket.gaierror) and type(exc.errno) is int:
+        return f"{name}: {errno.errorcode.get(exc.errno, '')}".removesuffix(": ")
+    return describe_exception(exc)[:_MAX_SUMMARY]
 
 
 def format_traceback(exc: BaseException) -> str:
@@ -95,23 +88,3 @@ def format_traceback(exc: BaseException) -> str:
             "\n".join(["Traceback (most recent call last):", *frames[-_MAX_FRAMES:], summarize_exception(error)])
         )
     return "\nThe above exception led to this one:\n".join(parts)
-
-
-def _extract_safe_message(exc: BaseException) -> str:
-    if isinstance(exc, OSError) and not isinstance(exc, ssl.SSLError | socket.gaierror) and type(exc.errno) is int:
-        return errno.errorcode.get(exc.errno, "")
-    last = _find_innermost(exc.__traceback__)
-    message = exc.args[0] if len(exc.args) == 1 else None
-    if last is None or not isinstance(message, str):
-        return ""
-    code = last.tb_frame.f_code
-    if dis.opname[code.co_code[last.tb_lasti]] != "RAISE_VARARGS":
-        return message if type(exc) in _PROGRAMMING_ERRORS else ""
-    # A `raise` statement: only plain words that are written in the source, and so quote no data.
-    return message if message in code.co_consts and _PROSE.fullmatch(message) and not is_secret(message) else ""
-
-
-def _find_innermost(entry: TracebackType | None) -> TracebackType | None:
-    while entry is not None and entry.tb_next is not None:
-        entry = entry.tb_next
-    return entry

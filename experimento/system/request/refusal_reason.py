@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from http import HTTPStatus
 
+from celery_accounting.standard_messages import find_standard_messages, keep_only
 from comun.config.durations import spoken
 from comun.http.client import REDIRECTS
 from comun.http.retry_after import parse_http_date, parse_retry_after
@@ -143,10 +144,13 @@ def read_refusal(answer: Answer, now: float, *, usual_redirect: str = "") -> Ref
     kind = _classify(answer, "; ".join(evidence)[:_MAX_CLASSIFIED])
     if kind is RefusalKind.OTHER and is_sent_to_login:
         kind = RefusalKind.SESSION
+    words = "; ".join(errors[:_MAX_MESSAGES]) or texts.summary
+    if answer.code == HTTPStatus.INTERNAL_SERVER_ERROR:  # a debug page quotes an exception, with its values
+        words = keep_only(words, find_standard_messages(words))
     return RefusalReason(
         kind,
         answer.code,
-        words=clean("; ".join(errors[:_MAX_MESSAGES]) or texts.summary, _MAX_WORDS),
+        words=clean(words, _MAX_WORDS),
         shows_error=bool(errors),
         retry_after=_read_retry_after(answer, now),
         is_sent_to_login=is_sent_to_login,

@@ -1,4 +1,4 @@
-"""The text of an injected error shows no more of a URL than its effect's target does."""
+"""The text of an injected error shows its cause, and no part of its URL."""
 
 import uuid
 
@@ -38,10 +38,15 @@ def bench(tmp_path_factory):
 
 
 @pytest.mark.parametrize(
-    ("library", "fault"),
-    [("requests", "refused"), ("urllib3", "refused"), ("httpx", "unavailable"), ("boto3", "refused")],
+    ("library", "fault", "cause"),
+    [
+        ("requests", "refused", "Connection refused"),
+        ("urllib3", "refused", "Connection refused"),
+        ("httpx", "unavailable", "503 Service Unavailable"),
+        ("boto3", "refused", "Could not connect to the endpoint URL"),
+    ],
 )
-def test_neither_a_retry_nor_a_failure_records_the_values_of_a_path(bench, library, fault):
+def test_neither_a_retry_nor_a_failure_records_the_values_of_a_path(bench, library, fault, cause):
     arguments = [library, bench.constants["URL"], "garcia/garcia@example.org"]
     baseline = bench.client.send_task("call", arguments)
     baseline.get(timeout=60, interval=0.01)
@@ -55,6 +60,6 @@ def test_neither_a_retry_nor_a_failure_records_the_values_of_a_path(bench, libra
 
     wait_until(lambda: "failed" in read_details(), 30)
     details = read_details()
-    assert "/lists/*/*" in details["retried"]
-    assert "/lists/*/*" in details["failed"]
+    assert cause in details["retried"]
+    assert cause in details["failed"]
     assert "garcia" not in str(details)

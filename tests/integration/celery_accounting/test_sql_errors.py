@@ -9,7 +9,7 @@ from django.db import models
 from django.utils import translation
 from django.utils.translation import trans_null
 
-from celery_accounting.masking import mask_message
+from celery_accounting.error_text import describe_exception
 from comun.secrets import mask
 from tests.support import postgres
 from tests.support.mariadb import mariadb
@@ -45,9 +45,8 @@ def make_value(chance):
 
 def check_masked(error):
     for text in (str(error), repr(error)):
-        recorded = mask_message(text, ())
+        recorded = describe_exception(error, text)
         assert "Z" not in recorded + mask(text), text
-        assert mask(recorded) == recorded
 
 
 @pytest.mark.parametrize(

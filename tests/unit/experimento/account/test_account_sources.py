@@ -7,7 +7,6 @@ import pytest
 
 from celery_accounting.canvas import successors
 from celery_accounting.event import Role, Successor
-from celery_accounting.receivers import Receivers
 from experimento.account.accounting import build_account
 from experimento.account.evidence import Doubt, Source, TaskState
 from experimento.account.outcomes import BrokerSnapshot, Outcome, Reason
@@ -157,12 +156,6 @@ def test_a_successor_is_recorded_by_id_and_name_without_its_arguments():
         (Role.CHAIN, "id of last", "last"),
         (Role.CHORD, "id of body", "body"),
     ]
-
-
-def test_credentials_in_the_text_of_an_exception_are_not_recorded():
-    receivers = Receivers()
-    receivers.exception_texts = True
-    assert receivers._format_exception(OSError("no amqp://ana:p@ss@host/")) == "OSError: no amqp://***@host/"
 
 
 def test_every_kind_of_witness_has_a_reader():

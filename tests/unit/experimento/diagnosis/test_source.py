@@ -1,7 +1,6 @@
 """Excerpts come from the file that was loaded, and hold no secrets."""
 
 import json
-import re
 from types import SimpleNamespace
 
 import pytest
@@ -25,8 +24,8 @@ def read(folder, *places):
 
 @pytest.mark.parametrize("root", [None, "/container/app"])
 def test_an_excerpt_has_two_lines_on_either_side(tmp_path, root):
-    place = load(tmp_path, "# coding: latin-1\r\na\x0c\r\nb\r\n'ñ'\r\nd\r\ne\r\nf".encode("latin-1"), line=4, root=root)
-    assert read(tmp_path, place, place, "", "other.py:1") == [SourceExcerpt(place, 2, ("a", "b", "'ñ'", "d", "e"))]
+    place = load(tmp_path, "# coding: latin-1\r\na\x0c\r\nb\r\nñ\r\nd\r\ne\r\nf".encode("latin-1"), line=4, root=root)
+    assert read(tmp_path, place, place, "", "other.py:1") == [SourceExcerpt(place, 2, ("a", "b", "ñ", "d", "e"))]
 
 
 def test_an_edited_file_or_one_that_is_not_python_has_no_excerpt(tmp_path):
@@ -56,7 +55,7 @@ def test_two_files_of_one_name_are_ambiguous_only_within_a_proof(tmp_path):
         "connect('postgres://ana:hunter@db/shop')",
         "Client('hunter4f9a8b7c6d5e4f')",
         "send()  # password: hunter",
-        "send('from-the-file')",
+        "send(users['from-the-file'])",
         "send_mail(to=['Ana <hunter@shop.example>'])",
         "send(f'{name}, write to hunter+a@shop.example')  # or to hunter@shop.example",
         "system('mysql -phunter shop')",
@@ -67,50 +66,18 @@ def test_secrets_are_masked(tmp_path, code):
     text = "".join(read(tmp_path, load(tmp_path, code.encode()))[0].lines)
     assert "***" in text
     assert "hunter" not in text
+    assert "from-the" not in text
 
 
 @pytest.mark.parametrize(
     "code",
-    [
-        'f"<ana@shop.example>, {name}"',
-        'b"<ana@shop.example>"',
-        'f"{name}@<shop.example>"',
-        'f"Write to <ana>@{host} today"',
-        'f"<ana+>{order.id:0{width}}<x>@<shop.example>"',
-        """{"ñ": f"<ana>{row['id']}@{host}.<example>"}""",
-        """f"{send('<ana>@' + host)}" """.strip(),
-        'f"""Hello,\n<ana>{n}@<shop.example>\nBye"""',
-        'b"<ana>%d@<shop.example>" % n',
-        '"<ana>@%(host)s" % values',
-        '"{}@<shop.example>".format(name)',
-        'name + "@<shop.example>"',
-        '"<ana>" + str(n) + "@<shop.example>"',
-        '"<ana>" + "@" + "<shop.example>"',
-        '"<ana>" "@<shop>" f".<example>"',
-        '("Write to <ana>"  # the owner\n "@<shop.example> today")',
-        '("<ana>@"\n + "<shop.example>")',
-        '"<ana>\\\n@<shop.example>"',
-        "send()  # to <ana>{n}@<shop.example>",
-        # None of these is an address.
-        'name = "ana"\n@app.task\ndef send(): a@b.transposed  # as @app.task does',
-        'say(f"Hello @{name}", "celery@web", "uplot@1.6", mail.split("@"))',
-    ],
-)
-def test_only_the_written_parts_of_an_address_are_masked(tmp_path, code):
-    """They are between angle brackets here."""
-    (excerpt,) = read(tmp_path, load(tmp_path, re.sub("[<>]", "", code).encode()))
-    assert "\n".join(excerpt.lines) == re.sub("<.*?>", "***", code)
-
-
-@pytest.mark.parametrize(
-    "code",
-    ["create(password=password, name='ana')", "token = environ['TOKEN']", "session.execute('DELETE FROM orders')"],
+    ["create(password=password, name=row['name'])", "token = environ['TOKEN']"],
 )
 def test_other_code_stays_as_it_is(tmp_path, code):
     assert read(tmp_path, load(tmp_path, code.encode()))[0].lines == (code,)
 
 
 def test_a_line_is_cut_and_cannot_control_the_terminal(tmp_path):
-    (line,) = read(tmp_path, load(tmp_path, b"# \x1b[2J" + b"a " * 500))[0].lines
+    (line,) = read(tmp_path, load(tmp_path, b"\x1b[J" + b"+a" * 500))[0].lines
     assert len(line) == MAX_LINE_LENGTH
     assert line.isprintable()
