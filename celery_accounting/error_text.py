@@ -24,6 +24,9 @@ _LIBRARY_FRAMES = 2  # the innermost ones; further out, libraries only pass an e
 # The errors of these modules begin with their own words, and quote each value or put it after a colon.
 _NATIVE_MODULES = frozenset(("builtins", "socket", "ssl", "struct", "binascii", "zlib", "sqlite3"))
 _DRIVERS = frozenset(("psycopg", "psycopg2", "asyncpg", "pymysql", "MySQLdb"))
+# These instructions raise an exception that code made, such as a future's. A compiled extension's has no name.
+_RAISING = re.compile(r"RAISE_VARARGS|RERAISE|YIELD_\w+|(?:END_)?SEND|RESUME|JUMP_\w+|\w+_(?:THROW|GENERATOR)|")
+_QUOTING = (KeyError, StopIteration, SystemExit, Warning)  # their whole message is a value, or the caller's text
 _MYSQL_SIGNAL = 1644  # the error of a user's procedure
 _OPENING_WORDS = re.compile(
     r"""(?:\[\w+ -?\d+\] |\(\d+, ["'])?"""
@@ -120,9 +123,9 @@ def _measure(spans: list[Span]) -> int:
 def _is_native(exc: BaseException, last: TracebackType) -> bool:
     """Return whether the interpreter, the operating system or a database wrote an exception's message."""
     package = type(exc).__module__.partition(".")[0]
-    is_raised_by_code = _read_instruction(last.tb_frame.f_code, last.tb_lasti)[0] in ("RAISE_VARARGS", "RERAISE", "")
+    is_raised_by_code = _RAISING.fullmatch(_read_instruction(last.tb_frame.f_code, last.tb_lasti)[0])
     if package in _NATIVE_MODULES:
-        return not is_raised_by_code and not isinstance(exc, (SystemExit, StopIteration))
+        return not is_raised_by_code and not isinstance(exc, _QUOTING)
     if package not in _DRIVERS:
         return False
     is_from_procedure = getattr(getattr(exc, "diag", None), "source_function", "") == "exec_stmt_raise"

@@ -88,6 +88,10 @@ class _Reader:
             yield from self._assign(node)
         elif isinstance(node, (ast.JoinedStr, ast.BinOp, ast.Call)):
             yield from (text for text in self._expand(node) if _VALUE in text and " " in text)
+        elif isinstance(node, ast.Subscript) and isinstance(node.slice, ast.Constant):
+            key = node.slice.value
+            if isinstance(key, str) and key.isidentifier():
+                yield repr(key)  # the KeyError of `order["amount"]`
         for message in self._list_message_nodes(node, function):
             is_variable = bool(_get_name(message))  # `raise KeyError(word)` writes no message
             yield from (text for text in self._expand(message) if " " in text or not is_variable)
@@ -131,8 +135,7 @@ class _Reader:
         elif isinstance(node, ast.BoolOp):
             texts = [text for value in node.values for text in self._expand(value)]
         elif isinstance(node, ast.JoinedStr):
-            parts = [part.value if isinstance(part, ast.FormattedValue) else part for part in node.values]
-            texts = _concatenate([self._expand_part(part) for part in parts])
+            texts = _concatenate([self._expand_part(part) for part in node.values])
         elif isinstance(node, ast.BinOp) and isinstance(node.op, ast.Add):
             texts = _concatenate([self._expand_part(node.left), self._expand_part(node.right)])
         elif isinstance(node, ast.BinOp) and isinstance(node.op, ast.Mod):
@@ -145,6 +148,8 @@ class _Reader:
 
     def _expand_part(self, node: ast.expr) -> list[str]:
         """Return the texts of a part of a message. A variable is a value, unless it holds a message or its start."""
+        if isinstance(node, ast.FormattedValue):
+            return self._expand_part(node.value) if _get_name(node.value) else [_VALUE]
         texts = self._expand(node)
         name = _get_name(node)
         if not name:

@@ -352,9 +352,13 @@ RECEIVERS = Receivers()
 def _find_original(exc: BaseException) -> BaseException:
     """Return the exception being handled, if `exc` is what Celery has put in its place because it cannot be pickled."""
     handled = sys.exc_info()[1]
-    for original in (handled, handled.__context__) if handled and not exc.__traceback__ else ():
+    for original in (handled, getattr(handled, "__context__", None)):
+        if original is None:
+            break
         is_wrapped = getattr(exc, "exc_cls_name", "") == type(original).__name__
-        if original and (is_wrapped or (isinstance(original, type(exc)) and original.args == exc.args)):
+        is_base_class = not exc.__traceback__ and type(original) is not type(exc) and isinstance(original, type(exc))
+        # Compare identities: `==` may raise, as it does for arrays.
+        if is_wrapped or (is_base_class and list(map(id, original.args)) == list(map(id, exc.args))):
             return original
     return exc
 

@@ -10,7 +10,7 @@ _MAX_VALUE_LENGTH = 3_000  # characters; PostgreSQL indexes no longer key
 _QUOTE = r"""\\{0,8}['"]"""  # also in the `repr` of the message
 # The end of a message's line: the next one has a label, or the message ends. Any other line break is part of a value.
 _END = r"""(?:(?:\n|\\{1,8}n){1,2}(?:[A-ZÍ]{4,9}(?: \d+)?: |\[SQL: |\(Background )|(?:\\{1,8}n)?['"]\)|\n\n|\n?\Z)"""
-_ALREADY_MASKED = r"""\*{3}(?:[)\]'"”\\\n]|\.?\Z)"""
+_ALREADY_MASKED = r"""['"]?\*{3}(?:[)\]'"”\\\n]|\.?\Z)"""
 # A text that the message must have, what precedes the data, and what follows it.
 _FORMS = (
     # SQLAlchemy

@@ -18,7 +18,8 @@ Span = tuple[int, int]
 
 MAX_LENGTH = 2_000  # characters of a message that are read
 _TYPE_PREFIX = re.compile(r"[A-Za-z_][\w.]*: ")
-_PUNCTUATION = " -\n\t'\"`()[]<>,:.=\\"  # it stays around a mask
+_PUNCTUATION = " -\n\t'\"`()[]<>,:;.=\\"  # it stays around a mask
+_PAIRS = (("(", ")"), ("[", "]"), ("<", ">"), ('"', '"'), ("'", "'"), ("`", "`"))
 
 # Separated by `|` or by a line break.
 _PHRASES = """
@@ -68,6 +69,8 @@ Multiple rows were found|transaction has been rolled back|QueuePool limit|Connec
 Authentication credentials invalid|Authentication failed|authentication failed|Username and Password not accepted
 Service not available|Mailbox unavailable|mailbox unavailable|User unknown|Relay access denied|Try again later
 Recipient address rejected|Sender address rejected|try again later|Internal Server Error|duplicate key
+no such function|no such index|has no column named|values were supplied|Column count doesn't match value count
+Connection was killed|Query execution was interrupted|max_statement_time exceeded|in a READ ONLY transaction
 """
 # Patterns, for messages with a code, or with the name of a type, a function or a table. Each starts a word.
 _FORMS = r"""
@@ -79,6 +82,8 @@ _FORMS = r"""
 Error -?\d{1,5} (?:connecting to|while \w+ \w+ socket)
 '[\w.]+' object (?:has no attribute|is not (?:subscriptable|iterable|callable)|cannot be interpreted as an integer)
 '[\w.]+' object does not support item \w+
+module '[\w.]+' has no attribute
+<class '[\w.]+'>
 cannot unpack non-iterable \w+ object
 unsupported operand type\(s\) for \S{1,3}: '[\w.]+' and '[\w.]+'
 '[<>]=?' not supported between instances of '[\w.]+' and '[\w.]+'
@@ -91,6 +96,7 @@ Object of type \w+ is not JSON serializable
 \(expected (?:at least )?\d+(?:, got \d+)?\)
 'utf-8' codec can't \w+
 line \d+ column \d+
+Command \\?'(?:[\[(]\\?')?[\w./+-]+(?=[ '\\])
 (?:returned non-zero exit status|exitcode) -?\d{1,3}
 SystemExit\(-?\d{1,3}\)
 ForeignKeyViolation\w*
@@ -111,11 +117,16 @@ Retry in [\d.]+s
 (?:[A-Z][a-z]+\.[a-z_]+: )?\([3-5]\d\d\) [A-Z_]{8,}
 [A-Z]\w* matching query does not exist
 violates (?:unique|foreign key|check|exclusion) constraint(?: \\?"\w+\\?")?
-(?:null value in column|relation|[oi]n table) \\?"[\w.]+\\?"
+(?:null value in column|(?:of |new row for )?relation|[oi]n table) \\?"[\w.]+\\?"
 Key \(\w+(?:, \w+)*\)(?==\()
 for (?:key|column) \\?'[\w.]+\\?'
 (?:UNIQUE|NOT NULL) constraint failed: \w+\.\w+(?:, \w+\.\w+)*
 no such table: [\w.]+
+(?:DETAIL|CONTEXT|HINT|FATAL)(?=:  )
+(?:[Cc]olumn|database|role|schema|Table|near)(?= \\?["'])
+(?:function|FUNCTION)(?= \S+ does not exist)
+CONSTRAINT `[\w.]+` failed
+Incorrect [a-z]+ value(?=: )
 """
 
 
@@ -140,12 +151,24 @@ def keep_only(text: str, spans: Iterable[Span]) -> str:
     pieces = []
     position = 0
     for start, end in sorted([*spans, (len(text), len(text))]):
-        gap = text[position:start]
-        value = gap.strip(_PUNCTUATION)
-        pieces.append(gap.replace(value, MASK, 1) if value else gap)
+        pieces.append(_mask_gap(text[position:start]))
         pieces.append(text[max(start, position) : end])
         position = max(position, end)
     return "".join(pieces)
+
+
+def _mask_gap(gap: str) -> str:
+    """Mask a text, and keep the punctuation around it. A bracket or a quote goes if its partner does."""
+    value = gap.strip(_PUNCTUATION)
+    if not value:
+        return gap
+    before, _value, after = gap.partition(value)
+    for opening, closing in _PAIRS:
+        if closing in value and closing not in after:
+            before = before.replace(opening, "")
+        if opening in value and opening not in before:
+            after = after.replace(closing, "")
+    return before + MASK + after
 
 
 def mask_stored_error(text: str) -> str:

@@ -13,6 +13,7 @@ from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from celery_accounting.error_text import describe_exception
 from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from comun.config.targets import CeleryQueue, Targets
@@ -92,7 +93,7 @@ def _try_import(function: str) -> str:
         with redirect_stdout(sys.stderr):
             value = getattr(importlib.import_module(module), name)
     except (Exception, SystemExit) as exc:  # noqa: BLE001 importing runs the user's code
-        return f"{type(exc).__name__}: {exc}"
+        return describe_exception(exc)
     return "" if callable(value) else f"{name}: {type(value).__name__}"
 
 

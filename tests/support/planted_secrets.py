@@ -34,7 +34,10 @@ EXCEPTIONS = {
     'raise ValueError("out of stock", secret)': "ValueError: ('out of stock', '***')",
     'assert not secret, f"unexpected {secret}"': "AssertionError: unexpected ***",
     "raise KeyError(secret)": "KeyError: '***'",
-    '{}["§"]': "KeyError: '***'",
+    "{}[secret]": "KeyError: '***'",
+    '{"user": secret}["amount"]': "KeyError: 'amount'",
+    "raise ValueError(f\"no {'§'} here\")": "ValueError: no *** here",
+    'asyncio.run(fail_later(ValueError(f"no user {secret} now")))': "ValueError: no user *** now",
     "int(secret)": "ValueError: invalid literal for int() with base 10: '***'",
     "getattr(None, secret)": "AttributeError: 'NoneType' object has no attribute '***'",
     "None.total": "AttributeError: 'NoneType' object has no attribute 'total'",
@@ -42,7 +45,7 @@ EXCEPTIONS = {
     "[].pop()": "IndexError: pop from empty list",
     'open(f"/none/{secret}")': "FileNotFoundError: [Errno 2] No such file or directory: '***'",
     'subprocess.run(["false", secret], check=True)': (
-        "CalledProcessError: Command '['***']' returned non-zero exit status 1."
+        "CalledProcessError: Command '['false', '***']' returned non-zero exit status 1."
     ),
     'sqlite3.connect("").execute(f"SELECT [{secret}]")': "OperationalError: no such column: ***",
     'try:\n    pay(secret)\nexcept Exception as error:\n    raise OSError(f"not paid: {error!r}") from None': (
@@ -56,7 +59,7 @@ EXCEPTIONS = {
     ),
 }
 _HELPERS = """
-import sqlite3, subprocess
+import asyncio, sqlite3, subprocess
 
 LOCKED = "account {} is locked"
 
@@ -76,6 +79,11 @@ def describe(name):
 
 def refuse(message):
     raise PaymentError(message)
+
+async def fail_later(error):
+    future = asyncio.Future()
+    future.get_loop().call_soon(future.set_exception, error)
+    await future
 
 def pay(word):
     raise PaymentError(word)

@@ -14,7 +14,7 @@ from tests.integration.celery_accounting.test_sql_errors import DATABASES, TABLE
 from tests.support.waiting import free_port
 
 pytestmark = pytest.mark.extended
-SECRET = "trompeta"
+CANARY = "trompeta"
 STATEMENTS = {  # each with a cause for SQLite, PostgreSQL and MariaDB
     "INSERT INTO people (name) VALUES (:value), (:value)": (
         "UNIQUE constraint failed: people.name",
@@ -27,17 +27,32 @@ STATEMENTS = {  # each with a cause for SQLite, PostgreSQL and MariaDB
         "cannot be null",
     ),
     "INSERT INTO people (name, boss) VALUES ('a', :value)": ("", "violates foreign key", "a foreign key constraint"),
-    "INSERT INTO nobody VALUES (:value)": ("no such table: nobody", 'relation "nobody" does not exist', "doesn't exist"),
+    "INSERT INTO people (name, age) VALUES (:value, 0)": (
+        "CHECK constraint failed",
+        "violates check constraint",
+        "CONSTRAINT `people.age` failed",
+    ),
+    "INSERT INTO people (name, age) VALUES ('a', :value)": ("", "invalid input syntax", "Incorrect integer value"),
+    "SELECT nothing_like_it(:value)": (
+        "no such function",
+        "function *** does not exist",
+        "FUNCTION *** does not exist",
+    ),
+    "INSERT INTO nobody VALUES (:value)": (
+        "no such table: nobody",
+        'relation "nobody" does not exist',
+        "doesn't exist",
+    ),
 }
 
 
 def check_cause(cause, function, *arguments):
-    with pytest.raises(Exception) as caught:  # noqa: PT011
+    with pytest.raises(Exception) as caught:
         function(*arguments)
     for error in (caught.value, getattr(caught.value, "orig", caught.value)):
         for text in (describe_exception(error), mask_stored_error(f"{type(error).__name__}: {error}")):
             assert cause in text[:200]
-            assert SECRET not in text
+            assert CANARY not in text
 
 
 @pytest.mark.parametrize(("database", "column"), [("sqlite", 0), ("psycopg", 1), ("psycopg2", 1), ("mariadb", 2)])
@@ -47,43 +62,43 @@ def test_a_database(database, column):
         link.exec_driver_sql(TABLE)
         for statement, causes in STATEMENTS.items():
             if causes[column]:
-                check_cause(causes[column], link.execute, sqlalchemy.text(statement), {"value": SECRET})
+                check_cause(causes[column], link.execute, sqlalchemy.text(statement), {"value": CANARY})
         if column == 1:
-            check_cause("", link.exec_driver_sql, f"DO $$ BEGIN RAISE 'no user {SECRET} here'; END $$")
+            check_cause("", link.exec_driver_sql, f"DO $$ BEGIN RAISE 'no user {CANARY} here'; END $$")
         if column == 2:
-            check_cause("", link.exec_driver_sql, f"SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no {SECRET} here'")
+            check_cause("", link.exec_driver_sql, f"SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'no {CANARY} here'")
 
 
 def test_redis(tcp_url):
     with redis.Redis.from_url(tcp_url) as client:
-        client.set(SECRET, SECRET)
-        check_cause("Operation against a key holding the wrong kind of value", client.lpush, SECRET, SECRET)
-        check_cause("value is not an integer or out of range", client.pipeline().incr(SECRET).execute)
-        check_cause("unknown command", client.execute_command, SECRET, SECRET)
-        check_cause("invalid username-password pair", client.auth, SECRET, SECRET)
-        check_cause("", client.eval, "return redis.error_reply('no user ' .. ARGV[1])", 0, SECRET)
+        client.set(CANARY, CANARY)
+        check_cause("Operation against a key holding the wrong kind of value", client.lpush, CANARY, CANARY)
+        check_cause("value is not an integer or out of range", client.pipeline().incr(CANARY).execute)
+        check_cause("unknown command", client.execute_command, CANARY, CANARY)
+        check_cause("invalid username-password pair", client.auth, CANARY, CANARY)
+        check_cause("", client.eval, "return redis.error_reply('no user ' .. ARGV[1])", 0, CANARY)
         client.config_set("maxmemory", 1)
-        check_cause("used memory > 'maxmemory'", client.set, SECRET, SECRET)
-    check_cause("Connection refused", redis.Redis("127.0.0.1", free_port(), password=SECRET, retry=None).ping)
+        check_cause("used memory > 'maxmemory'", client.set, CANARY, CANARY)
+    check_cause("Connection refused", redis.Redis("127.0.0.1", free_port(), password=CANARY, retry=None).ping)
 
 
 def test_rabbitmq(rabbitmq_url):
     with kombu.Connection(rabbitmq_url) as connection:
-        check_cause("(404) NOT_FOUND - no queue '***'", connection.channel().queue_declare, SECRET, True)
-    refused = kombu.Connection(rabbitmq_url, password=SECRET).clone(password=SECRET, userid=SECRET)
+        check_cause("(404) NOT_FOUND - no queue '***'", connection.channel().queue_declare, CANARY, True)
+    refused = kombu.Connection(rabbitmq_url, password=CANARY).clone(password=CANARY, userid=CANARY)
     check_cause("(403) ACCESS_REFUSED - Login was refused", refused.connect)
 
 
 def test_smtp():
     class Refusing:
-        async def handle_RCPT(self, *_arguments):  # noqa: N802
-            return f"550 5.1.1 <{SECRET}@shop.example>: Recipient address rejected"
+        async def handle_RCPT(self, *_arguments):
+            return f"550 5.1.1 <{CANARY}@shop.example>: Recipient address rejected"
 
     server = Controller(Refusing(), "127.0.0.1", free_port())
     server.start()
     try:
         with smtplib.SMTP(server.hostname, server.port) as client:
             cause = "(550, b'5.1.1 <***>: Recipient address rejected"
-            check_cause(cause, client.sendmail, "a@shop.example", f"{SECRET}@shop.example", "Hello")
+            check_cause(cause, client.sendmail, "a@shop.example", f"{CANARY}@shop.example", "Hello")
     finally:
         server.stop()

@@ -47,6 +47,7 @@ def check_masked(error):
     for text in (str(error), repr(error)):
         recorded = describe_exception(error, text)
         assert "Z" not in recorded + mask(text), text
+        assert mask(recorded) == recorded
 
 
 @pytest.mark.parametrize(

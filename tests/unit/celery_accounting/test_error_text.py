@@ -14,6 +14,10 @@ from tests.support.planted_secrets import EXCEPTIONS, Planter
 from tests.support.seeds import read_seeds
 
 CANARY = "canary/Zq8 7x+é"
+PATHS = [
+    *("?appid=canary", "bot12345:AAcanaryZq87xyz/send", "users/canary", "canary.pdf"),
+    *("o'canary@example.org", "canary%40example.org/tags", "Ana canary"),
+]
 
 
 class Refusing(BaseHTTPRequestHandler):
@@ -61,10 +65,14 @@ def test_a_secret_that_the_program_also_has_is_masked(tmp_path, word):
         *("[].index(word)", "dict().get(**{word: 1})", "format(1, word)", "datetime.date.fromisoformat(word)"),
         *("raise OSError(2, word)", "raise ExceptionGroup(word, [ValueError(word)])", "word.encode('ascii')"),
         *("uuid.UUID(word)", "ipaddress.ip_address(word)", "json.loads(word)", "http.HTTPStatus(word)"),
+        *(
+            "warnings.simplefilter('error'); warnings.warn('no user ' + word)",
+            "(x for x in ()).throw(OSError(f'a {word}'))",
+        ),
     ],
 )
 def test_no_error_of_python_shows_a_value(tmp_path, statement):
-    source = f"import datetime, hashlib, http, ipaddress, json, sys, uuid\ndef fail(word):\n    {statement}"
+    source = f"import datetime, hashlib, http, ipaddress, json, sys, uuid, warnings\ndef fail(word):\n    {statement}"
     assert "mpeta" not in record(load(tmp_path, source)["fail"], "trompetañ")
 
 
@@ -84,7 +92,7 @@ def test_a_message_that_cannot_be_read_leaves_the_type():
 
 
 @pytest.mark.parametrize(("is_listening", "cause"), [(True, "500 Server Error"), (False, "Connection refused")])
-@pytest.mark.parametrize("path", ["?appid=canary", "users/canary", "o'canary@example.org", "Ana canary"])
+@pytest.mark.parametrize("path", PATHS)
 def test_an_error_of_requests_keeps_its_cause_and_not_its_address(origin, is_listening, cause, path):
     url = f"{origin if is_listening else 'http://127.0.0.1:1'}/{path}"
     text = record(lambda: requests.get(url, timeout=9).raise_for_status())
@@ -92,8 +100,38 @@ def test_an_error_of_requests_keeps_its_cause_and_not_its_address(origin, is_lis
     assert cause in text[:200]
 
 
+@pytest.mark.parametrize(
+    "exc",
+    [
+        KeyError(CANARY),
+        ValueError(CANARY.encode()),
+        OSError("password canary/1 was refused"),
+        OSError("404 for /t/canary"),
+        OSError("Invalid header value b'Bearer canary-0123\\n'"),
+    ],
+)
+def test_a_message_that_no_source_explains_is_masked(exc):
+    assert "canary" not in describe_exception(exc)
+    assert "***" in describe_exception(exc)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["/usr/bin/convert", "canary"],
+        ("convert", "' timed out after canary"),
+        "convert 'it' \ncanary",
+        ["convert", *["canary"] * 1_000],
+    ],
+)
+def test_a_failed_command_keeps_only_its_program(command):
+    for error in (subprocess.CalledProcessError(-9, command), subprocess.TimeoutExpired(command, 5)):
+        assert "convert" in describe_exception(error)
+        assert "canary" not in describe_exception(error) + describe_exception(ValueError(f"failed: {error!r}"))
+
+
 def test_a_failed_command_keeps_its_exit_status():
-    error = subprocess.CalledProcessError(3, f"convert {CANARY}")
+    error = subprocess.CalledProcessError(3, "NAME=canary convert")
     assert describe_exception(error) == "CalledProcessError: Command '***' returned non-zero exit status 3."
 
 

@@ -1,6 +1,7 @@
 """Excerpts come from the file that was loaded, and hold no secrets."""
 
 import json
+import re
 from types import SimpleNamespace
 
 import pytest
@@ -67,6 +68,35 @@ def test_secrets_are_masked(tmp_path, code):
     assert "***" in text
     assert "hunter" not in text
     assert "from-the" not in text
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        'f"ana@shop.example, {name}"',
+        'b"ana@shop.example"',
+        'f"{name}@shop.example"',
+        'f"Write to ana@{host} today"',
+        'f"ana+{order.id:0{width}}x@shop.example"',
+        """{"ñ": f"ana{row['id']}@{host}.example"}""",
+        """f"{send('ana@' + host)}" """.strip(),
+        'f"""Hello,\nana{n}@shop.example\nBye"""',
+        'b"ana%d@shop.example" % n',
+        '"ana@%(host)s" % values',
+        '"{}@shop.example".format(name)',
+        'name + "@shop.example"',
+        '"ana" + str(n) + "@shop.example"',
+        '"ana" + "@" + "shop.example"',
+        '"ana" "@shop" f".example"',
+        '("Write to ana"  # the owner\n "@shop.example today")',
+        '("ana@"\n + "shop.example")',
+        '"ana\\\n@shop.example"',
+        "send()  # to ana{n}@shop.example",
+    ],
+)
+def test_no_written_part_of_an_address_is_shown(tmp_path, code):
+    (excerpt,) = read(tmp_path, load(tmp_path, code.encode()))
+    assert not re.search("ana|shop|example", "".join(excerpt.lines))
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,8 @@
 """Source is shown with its code and its keys, and without its other strings, comments and long numbers."""
 
+import ast
 import difflib
+import random
 
 import pytest
 
@@ -8,6 +10,47 @@ from experimento.output.source_masking import mask_diff, mask_source
 from tests.support.planted_secrets import BROKEN_EDITS, Planter
 from tests.support.seeds import read_seeds
 
+SECRETS = ["tr0mpeta-azul", "trompeta", "Tr0mpeta y ñandú"]
+SECRET_LINES = [
+    'smtp.login("ana", "$")',
+    'smtp.login(\n    "ana",\n    "$",\n)',
+    'get(url, auth=HTTPBasicAuth("ana", "$"))',
+    'pika.PlainCredentials("ana", "$")',
+    'iniciar_sesion("ana", "$")',
+    'pymysql.connect("db", "ana", "$")',
+    'ftplib.FTP("files", "ana", "$")',
+    'if token == "$":\n    pass',
+    'if "$" != request.headers.get("X-Api-Key"):\n    pass',
+    'is_admin = password in ("$", "$")',
+    'is_admin = get_token() == "$"',
+    'is_admin = hmac.compare_digest(given, "$")',
+    'jwt.encode(payload, "$")',
+    'jwt.decode(text, "$")',
+    'hmac.new("$".encode(), body)',
+    'URLSafeSerializer("$")',
+    'options = {"llave": "$"}',
+    'CONTRASEÑA = "$"',
+    'DBPASS = "$"',
+    'mi_contra = "$"',
+    'yagmail.SMTP("ana", "$")',
+    "claveDeAcceso = '$'",
+    'user, password = "ana", "$"',
+    'app.config["SECRET_KEY"] = "$"',
+    'self.pwd = given or "$"',
+    'os.environ.setdefault("DB_PASSWORD", "$")',
+    'def send(to, credencial="$"):\n    pass',
+    '# smtp.login("ana", "$")',
+    "send()  # la llave es $",
+    'def get_password():\n    return "$"',
+    'match token:\n    case "$":\n        pass',
+    'is_admin = token.startswith("$")',
+    "os.system('echo $ | sudo -S reboot')",
+    'PASSWORD = "$"\npay("$")',
+    'p = "$"\nsmtp.login("ana", p)',
+    'FIRMA = "$"\njwt.encode(payload, FIRMA)',
+    'CLAVE = "$" \\\n    "$"',
+    'PASSWORD = (\n    "$"  # first\n    "$"\n)',
+]
 PLAIN_LINES = [
     'counts["answers"] += 1',
     'rows = sorted(rows, key=lambda row: row["status"]["p95"])',
@@ -45,6 +88,26 @@ def test_no_planted_secret_is_shown_and_every_line_stays(mask, seed):
         assert planter.find_in(mask(code)) == []
         assert mask(code).count("\n") == code.count("\n")
     assert planter.find_in("".join(mask(planter.plant(form)) for form in BROKEN_EDITS)) == []
+
+
+@pytest.mark.parametrize("mask", MASKERS)
+def test_a_credential_is_masked_however_it_is_used(mask):
+    masked = [mask(form.replace("$", secret)) for form in SECRET_LINES for secret in SECRETS]
+    assert [code for code in masked if "mpeta" in code or "ñandú" in code] == []
+
+
+@pytest.mark.parametrize("mask", MASKERS)
+@pytest.mark.parametrize(
+    "code",
+    [
+        'pay("x7Kq2mPz-9fLw_Hc3RtY8uVb1N")',
+        'ping("https://ping.example/7c9e6679-7425-40de-944b-e07fc1f90ae7")',
+        "send()  # el token es x7Kq2mP",
+        'print("use el token x7Kq2mP")',
+    ],
+)
+def test_a_word_that_looks_like_a_key_is_masked(mask, code):
+    assert not any(part in mask(code) for part in ("x7K", "7c9e"))
 
 
 @pytest.mark.parametrize("mask", MASKERS)
@@ -94,3 +157,19 @@ def test_masking_a_diff_again_changes_nothing():
     """A summary holds a masked diff, and the page masks the summary's."""
     masked = mask_as_diff(Planter(0).write_edit())
     assert mask_as_diff(masked) == masked
+
+
+def list_names(code):
+    nodes = ast.walk(ast.parse(code))
+    return [getattr(node, "id", getattr(node, "attr", type(node))) for node in nodes]
+
+
+def test_any_mixture_keeps_its_lines_and_its_syntax_tree():
+    rng = random.Random(121)
+    for _module in range(30):
+        statements = rng.choices([*SECRET_LINES[:-1], *PLAIN_LINES], k=12)
+        code = "\n".join(statements).replace("$", rng.choice(SECRETS))
+        masked = mask_module(code)
+        assert "mpeta" not in masked
+        assert masked.count("\n") == code.count("\n")
+        assert list_names(masked) == list_names(code)
