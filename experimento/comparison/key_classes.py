@@ -67,7 +67,7 @@ _ROWS = (
     # What happened in the run.
     (KeyClass.NONE, "run.", "started ended joined interrupted abandoned recorded evidence events_from generator"),
     (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks buffered_witnesses"),
-    (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie"),
+    (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie are_problems_masked"),
     (KeyClass.TEST, "run.made_with.", "machine clock"),
     (KeyClass.SYSTEM, "run.made_with.", "application services service_digests"),
     # These are the system's only when the suite is tested.

@@ -29,7 +29,7 @@ _OFFER = re.compile(r" ([0-9]{1,6}),[^<0-9]*(?:<[^<>]*>\s*)+(\[\[accept]][^<]*)"
 MESSAGE_KEYS = ("events", "evidence", "failure", "later_failure", "why")  # their texts may be `Type: message`
 VALUE_KEYS = ("file_paths",)
 # A whole text, or the end of one of the suite's sentences.
-_QUOTED_ERROR = re.compile(r"(?s)(?:^\w+|\b(?:[A-Z]+[a-z\d]+){2,}|\b(?:OSError|Exception|Reject|Retry)): .*")
+_QUOTED_ERROR = re.compile(r"(?s)(?:^_?[A-Z]\w*|\b(?:[A-Z]+[a-z\d]+){2,}|\b(?:OSError|Exception|Reject|Retry)): .*")
 _MAX_SIZE = 2**28  # bytes; the proof of a request with hundreds of effects takes several megabytes
 _REPORT = TypeAdapter(DiagnosisReport)
 
@@ -76,7 +76,12 @@ def read_offered_tables(folder: Path) -> dict[frozenset[str], int]:
 
 def has_present_numbers(folder: Path) -> bool:
     """Return whether a readable diagnosis numbered its findings as now. Those that name no suite had another order."""
-    return "suite_version" in json.loads(read_text(folder / DOCUMENT, limit=_MAX_SIZE))
+    return "suite_version" in read_document(folder)
+
+
+def read_document(folder: Path) -> Any:
+    """Return a diagnosis as it is stored."""
+    return json.loads(read_text(folder / DOCUMENT, limit=_MAX_SIZE))
 
 
 def read_report(folder: Path) -> DiagnosisReport:
@@ -84,7 +89,7 @@ def read_report(folder: Path) -> DiagnosisReport:
     path = folder / DOCUMENT
     try:
         with refuse_if_out_of_memory(path):
-            document = json.loads(read_text(path, limit=_MAX_SIZE))
+            document = read_document(folder)
             check_version(path, document["version"], VERSION)
             check_memory_for_models(path.stat().st_size)
             report = _REPORT.validate_python(document if document.get("is_masked") else _mask_values(document))

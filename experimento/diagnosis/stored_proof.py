@@ -96,8 +96,9 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
         return quoted.get(match[2], match[1]) if match else text
 
     try:
-        quoted = _index_texts(files.read_json(folder / history.DOCUMENT))
         document = files.read_json(path)
+        # An earlier release's digests are those of its unmasked messages, which only the stored diagnosis has.
+        quoted = _index_texts(history.read_document(folder)) | _index_texts(json.loads(history.render_json(report)))
         check_version(path, document["version"], VERSION)
         with refuse_if_out_of_memory(path):
             document = map_texts(document, restore)

@@ -23,7 +23,7 @@ from experimento.runs.trails import Trail
 from tests.support.made_run import START, make_run, reconcile, write_run
 
 SHIPPED: dict[str, Any] = {"code": "aaaa", "settings": {}, "services": {}, "edits": []}
-EDITED = {**SHIPPED, "code": "bbbb", "edits": [{"file": "monitor/tasks.py", "diff": "+retry('<b>')"}]}
+EDITED = {**SHIPPED, "code": "bbbb", "edits": [{"file": "monitor/tasks.py", "diff": "+retry(a<b>c, 'trompeta')"}]}
 
 
 def compare(*words: object) -> Result:
@@ -62,7 +62,7 @@ def test_one_run_a_side_gives_the_verdicts_the_counts_and_the_edit(tmp_path: Pat
     assert page.startswith("Antes: no cumple. Después: cumple.")
     assert f"({available} de 400) antes y 100 % (400 de 400) después" in page
     assert "Qué cambió: el código de monitor/tasks.py." in page
-    assert "retry('<b>')" in page
+    assert "retry(a<b>c, '***')" in page
     assert re.search("otros clientes ?0 ?44", page)
 
 

@@ -8,6 +8,7 @@ from xml.etree import ElementTree as ET
 import pytest
 
 from celery_accounting.event import Event, Role, Successor
+from celery_accounting.process_name import MASKS_VALUES
 from comun.installation import ROOT
 from experimento.account.accounting import build_account
 from experimento.account.evidence import BrokerDetails
@@ -296,7 +297,7 @@ def test_an_unregistered_task_names_the_registered_one_that_was_meant():
     ],
 )
 def test_errors_are_equal_if_they_differ_only_in_addresses_ids_or_numbers(one, other, is_equal):
-    tasks = {why: task(why, received(), started(), failed(why)) for why in (one, other)}
+    tasks = {why: task(why, received(), started(), failed(why, CHILD + MASKS_VALUES)) for why in (one, other)}
     result = accounted(tasks, [worker()])
     assert (generalize_error(one) == generalize_error(other)) is is_equal
     assert [finding.count for finding in diagnose(result)] == ([2] if is_equal else [1, 1])

@@ -22,6 +22,9 @@ SETS = (
 )
 # These keys of a stored worker said only which requests its agent understood. No replay depends on them.
 AGENT_FLAGS = {"injects_errors", "expires_keys", "checks_ownership", "publishes_tasks"}
+MASKED_ERRORS = {
+    "OSError: [Errno 28] No space left on device: 'labels.txt'": "OSError: [Errno 28] No space left on device: '***'",
+}
 
 
 @pytest.fixture(params=WITH_EVIDENCE)
@@ -80,7 +83,7 @@ def assert_keeps(now, released, path="", *, has_tuples=False):
         for index, value in enumerate(released):
             assert_keeps(items[index], value, f"{path}/{index}", has_tuples=has_tuples)
     else:
-        assert now == released, path
+        assert now == MASKED_ERRORS.get(released, released), path
 
 
 def test_the_diagnosis_and_its_evidence_open_whole(proof, tmp_path):

@@ -174,7 +174,7 @@ def test_a_file_that_git_ignores_is_named_and_not_shown(suite, has_repository, t
     edits = {edit["file"]: edit for edit in suite.start(CALLCENTER)["edits"]}
     assert ignored == names[:4]
     assert [name for name in names if edits[name].get("is_ignored")] == ignored
-    assert [name for name in names if "trompeta" not in edits[name]["diff"]] == ignored
+    assert [name for name in names if "ANA" not in edits[name]["diff"]] == ignored
 
 
 @pytest.mark.parametrize(
