@@ -56,7 +56,7 @@ def _find_written(exc: BaseException, text: str, seen: list[BaseException]) -> l
     """Return the spans of an exception's message that code wrote, with those of the exceptions that it quotes."""
     seen.append(exc)
     entries = _list_entries(exc.__traceback__)
-    if entries and _is_native(exc, entries[-1]):
+    if entries and _is_native(exc):
         return list(_find_native_words(exc, text, entries[-1]))
 
     # `retry(exc=Error(…))` never raises its error, which therefore has no traceback.
@@ -120,18 +120,26 @@ def _measure(spans: list[Span]) -> int:
     return sum(end - start for start, end in spans)
 
 
-def _is_native(exc: BaseException, last: TracebackType) -> bool:
+def find_raising_module(exc: BaseException) -> str:
+    """Return the name of the module whose code raised an exception; "" if the interpreter did, or nothing has."""
+    for last in _list_entries(exc.__traceback__)[-1:]:
+        if _RAISING.fullmatch(_read_instruction(last.tb_frame.f_code, last.tb_lasti)[0]):
+            return str(last.tb_frame.f_globals.get("__name__"))
+    return ""
+
+
+def _is_native(exc: BaseException) -> bool:
     """Return whether the interpreter, the operating system or a database wrote an exception's message."""
     package = type(exc).__module__.partition(".")[0]
-    is_raised_by_code = _RAISING.fullmatch(_read_instruction(last.tb_frame.f_code, last.tb_lasti)[0])
+    raising_module = find_raising_module(exc)
     if package in _NATIVE_MODULES:
-        return not is_raised_by_code and not isinstance(exc, _QUOTING)
+        return not raising_module and not isinstance(exc, _QUOTING)
     if package not in _DRIVERS:
         return False
     is_from_procedure = getattr(getattr(exc, "diag", None), "source_function", "") == "exec_stmt_raise"
     if is_from_procedure or getattr(exc, "sqlstate", "") == "P0001" or exc.args[:1] == (_MYSQL_SIGNAL,):
         return False
-    return not is_raised_by_code or str(last.tb_frame.f_globals.get("__name__")).partition(".")[0] in _DRIVERS
+    return not raising_module or raising_module.partition(".")[0] in _DRIVERS
 
 
 def _find_native_words(exc: BaseException, text: str, last: TracebackType) -> Iterator[Span]:

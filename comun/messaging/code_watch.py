@@ -48,6 +48,11 @@ _PLUMBING = (
     "experimento.",
     "__main__",
 )
+# These modules explain a role's mistakes in translated sentences, which no source spells whole.
+_EXPLAINING = (
+    *("comun.config.", "comun.errors", "comun.inputs.", "comun.messaging.", "log_manager.ledger"),
+    *("receptor_de_callcenter.dispatcher", "receptor_de_callcenter.registered"),
+)
 # These functions of the suite wait on purpose, each up to a limit of its own.
 _WAITS = frozenset(("wait_for_result", "Intake._wait", "ProbeQueue.run_all", "Background.wait_for_room"))
 
@@ -246,7 +251,8 @@ def _locate_utf16_source() -> list[str]:
 
 def describe_exception(exc: BaseException) -> str:
     """Return an exception's class and message, without the values that edited code puts into it."""
-    if type(exc).__module__ == SuiteError.__module__:  # the suite's own sentence, which its readers translate
+    is_suite_error = type(exc).__module__ == SuiteError.__module__
+    if is_suite_error or error_text.find_raising_module(exc).startswith(_EXPLAINING):
         return mask(f"{type(exc).__name__}: {exc}", end=_MAX_TEXT).removesuffix(": ")
     return mask(error_text.describe_exception(exc))
 

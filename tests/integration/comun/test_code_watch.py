@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import runpy
 import threading
 import time
@@ -275,8 +276,9 @@ def test_an_error_names_the_users_line_and_expires_once_the_task_works(bus):
 
 def test_an_error_holds_no_secret(monkeypatch):
     monkeypatch.setenv("PAYMENTS_TOKEN", "correct-horse-battery")
-    monkeypatch.setenv("XDG_SESSION_CLASS", "shop")
-    error = build_error(Role.CALLCENTER, ValueError("correct-horse-battery at http://ana:hunter22@shop/"), 0.0)
+    with pytest.raises(ValueError, match="horse") as caught:
+        raise ValueError(f"{os.environ['PAYMENTS_TOKEN']} at http://ana:hunter22@shop/")
+    error = build_error(Role.CALLCENTER, caught.value, 0.0)
     assert error.detail == "ValueError: *** at http://***@shop/"
 
 

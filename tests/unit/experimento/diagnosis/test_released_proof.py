@@ -1,6 +1,7 @@
 """The stored proof and the `[[accept]]` tables of a release (tests/fixtures) mean the same to today's code."""
 
 import json
+import re
 import shutil
 import tomllib
 from xml.etree import ElementTree as ET
@@ -82,6 +83,8 @@ def assert_keeps(now, released, path="", *, has_tuples=False):
         assert len(items) == len(released), path
         for index, value in enumerate(released):
             assert_keeps(items[index], value, f"{path}/{index}", has_tuples=has_tuples)
+    elif "/lines/" in path:  # an excerpt loses its strings
+        assert now == re.sub('"[^"]+"', '"***"', released), path
     else:
         assert now == MASKED_ERRORS.get(released, released), path
 
