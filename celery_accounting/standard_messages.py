@@ -100,7 +100,7 @@ Command \\?'(?:[\[(]\\?')?[\w./+-]+(?=[ '\\])
 (?:returned non-zero exit status|exitcode) -?\d{1,3}
 SystemExit\(-?\d{1,3}\)
 ForeignKeyViolation\w*
-(?<=: )[45]\d\d(?=: )
+(?<=: )[45]\d\d(?=: | for url)
 signal \d{1,2}(?: \(SIG[A-Z0-9]+\))?
 Signals\.SIG[A-Z0-9]+
 (?<=^SystemExit: )-?\d{1,3}$

@@ -14,7 +14,6 @@ from celery_accounting.error_text import describe_exception
 from comun.causes import Cause, Code
 from comun.reasons import DURING_LOOKUP, is_exhausted
 
-_MAX_SUMMARY = 200  # characters
 _MAX_CHAINED = 8  # exceptions examined in one chain
 _MAX_FRAMES = 30  # innermost frames shown for each exception
 
@@ -73,7 +72,7 @@ def summarize_exception(exc: BaseException) -> str:
     name = type(exc).__name__
     if isinstance(exc, OSError) and not isinstance(exc, ssl.SSLError | socket.gaierror) and type(exc.errno) is int:
         return f"{name}: {errno.errorcode.get(exc.errno, '')}".removesuffix(": ")
-    return describe_exception(exc)[:_MAX_SUMMARY]
+    return describe_exception(exc)
 
 
 def format_traceback(exc: BaseException) -> str:

@@ -123,8 +123,8 @@ def list_outputs(folder, journal, broker_url):
 @pytest.mark.parametrize(
     ("error", "shown"),
     [
-        ("HTTPError: 403 for url: https://bank.example/pay?api_key=canary1234&n=1", "api_key=***"),
-        ("ValueError: invalid payload: {'password': 'a canary', 'api_key': 'canary cut sho", "'password': '***'"),
+        ("HTTPError: 403 for url: https://bank.example/pay?api_key=canary1234&n=1", "HTTPError: 403 for url: ***"),
+        ("ValueError: invalid payload: {'password': 'a canary', 'api_key': 'canary cut sho", "ValueError: ***"),
     ],
 )
 def test_a_secret_in_an_older_journal_reaches_no_report(tmp_path, broker_url, error, shown):
@@ -169,9 +169,9 @@ def test_the_secrets_of_a_failed_task_reach_neither_the_journal_nor_a_report(tmp
     loader, journal = "celery_accounting.loader:Loader", tmp_path / "journal"
     variables = accounted.environment(tmp_path, BROKER_URL=tcp_url, CELERY_BROKER_URL=tcp_url, CELERY_LOADER=loader)
     expected = {
-        ("failed", "ValueError: invalid payload: {'user': 'ana', 'password': '***', 'api_key': '***'}"),
-        ("retried", "OSError: ana cannot log in with *** or ***"),
-        ("failed", "OSError: ana cannot log in with *** or ***"),
+        ("failed", "ValueError: invalid payload: ***"),
+        ("retried", "OSError: *** cannot log in with *** or ***"),
+        ("failed", "OSError: *** cannot log in with *** or ***"),
         ("rejected", "Reject: no key ***"),
     }
 

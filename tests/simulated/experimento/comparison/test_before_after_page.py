@@ -12,6 +12,7 @@ from click.testing import CliRunner, Result
 from markupsafe import Markup
 
 from comun.messages import Status
+from experimento.cli import report
 from experimento.cli.compare import command
 from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
@@ -52,6 +53,18 @@ def write_faults(folder: Path, names: list[str], made_with: object = SHIPPED, **
     rows = [{"fault": name, "exit": 0, "injected": START, "undone": START + 9_000, **row} for name in names]
     (folder / "faults.json").write_text(json.dumps({"faults": rows}))
     return folder
+
+
+@pytest.mark.parametrize("form", ["text", "html", "markdown", "json"])
+def test_the_edit_and_the_error_of_an_earlier_release_are_masked(tmp_path: Path, form: str) -> None:
+    problems = ["El receptor de call center falla en receptor_de_callcenter/tasks.py:21: ValueError: no trompeta"]
+    before = write_finished(tmp_path / "a")
+    after = write_finished(tmp_path / "b", made_with=EDITED, problems=problems)
+    reported = CliRunner().invoke(report.command, [str(after), "--format", form], standalone_mode=False).output
+    assert "ValueError" in reported
+    compared = compare(before, after, "--anyway", "--format", form).output
+    pages = [path.read_text("utf-8") for path in (*after.glob("*.html"), after / "summary.json")]
+    assert "trompeta" not in "".join([reported, compared, *pages])
 
 
 def test_one_run_a_side_gives_the_verdicts_the_counts_and_the_edit(tmp_path: Path) -> None:

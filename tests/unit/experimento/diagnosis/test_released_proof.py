@@ -25,6 +25,7 @@ SETS = (
 AGENT_FLAGS = {"injects_errors", "expires_keys", "checks_ownership", "publishes_tasks"}
 MASKED_ERRORS = {
     "OSError: [Errno 28] No space left on device: 'labels.txt'": "OSError: [Errno 28] No space left on device: '***'",
+    "OSError #f601cfa724bdde5f": "OSError #4fe1420c1356c87a",  # the evidence's reference to that message
 }
 
 
@@ -83,7 +84,7 @@ def assert_keeps(now, released, path="", *, has_tuples=False):
         assert len(items) == len(released), path
         for index, value in enumerate(released):
             assert_keeps(items[index], value, f"{path}/{index}", has_tuples=has_tuples)
-    elif "/lines/" in path:  # an excerpt loses its strings
+    elif "/sources/" in path and "/lines/" in path:  # an excerpt loses its strings
         assert now == re.sub('"[^"]+"', '"***"', released), path
     else:
         assert now == MASKED_ERRORS.get(released, released), path
