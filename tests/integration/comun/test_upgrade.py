@@ -212,7 +212,7 @@ def test_the_rows_and_the_source_line_of_an_effect_are_read(release, tmp_path):
     (folder / "billing.py.txt").rename(folder / "billing.py")
     (folder / "experiment.toml").write_text('name = "billing"\n[app]\njournals = "."\n[put]\ncommand = "echo {id}"\n')
     (excerpt,) = read_excerpts(read_system(folder / "experiment.toml", {}.get), ["billing.py:9"])
-    assert "INSERT INTO charge" in excerpt.lines[9 - excerpt.first_line]
+    assert excerpt.lines[9 - excerpt.first_line].strip() == 'database.execute("***")'
 
 
 @pytest.mark.parametrize("release", RELEASES[6:])
