@@ -20,7 +20,7 @@ from comun.store.outbox import Outbox
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
 from log_manager.tasks import register
-from log_manager.upkeep import Retention, claim_at_start
+from log_manager.upkeep import Retention, claim_at_start, show_tail
 from observatorio.watch import targets_file
 
 settings = Settings.load_or_exit()
@@ -37,4 +37,5 @@ ledger = Ledger(
 )
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
 claim_at_start(bus, settings.logs_dir.resolve(), settings.store)
+show_tail(bus, settings.logs_dir.resolve())
 celery = bus.celery

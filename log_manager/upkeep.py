@@ -1,20 +1,30 @@
-"""What the log manager does besides writing: claim its folder at startup, and prune the ledger."""
+"""What the log manager does besides writing: claim its folder, prune the ledger, and show the panel its last lines."""
 
 import math
+import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import redis
 from celery import signals
 
-from comun import logs_claim
+from comun import files, logs_claim, store
 from comun.errors import SuiteError
+from comun.ledger_format import LOGS
 from comun.messaging.bus import Bus
+from comun.store import entries
+from comun.store.retry import start_periodic
+from comun.text import clean
 from log_manager.ledger import LOOKED_AT, Ledger
 
 PAUSE = 1.0  # seconds between retention steps, unless there is a backlog
+TAIL_LINES = 20
+_TAIL_BYTES = 64 * 1024
+_TAIL_LINE_LENGTH = 300  # characters
 
 
 class Retention:
@@ -40,6 +50,24 @@ class Retention:
             examined = self._ledger.cut(expired_before)
             if examined == LOOKED_AT:  # more may be waiting
                 self.next = 0.0
+
+
+def show_tail(bus: Bus, directory: Path) -> None:
+    """Keep the end of `logs.txt` in the store while the worker runs. The panel may be on another host."""
+    bus.when_ready(lambda: start_periodic(1.0, partial(publish_tail, bus.store, directory / LOGS), name="log-tail"))
+
+
+def publish_tail(client: redis.Redis, path: Path) -> None:
+    """Store the last whole lines of a file, unless the store has them already. Raises StoreUnavailable."""
+    lines: list[str] = []
+    with suppress(OSError), files.open_bytes(path, "rb") as file:
+        start = file.seek(max(0, file.seek(0, os.SEEK_END) - _TAIL_BYTES))
+        *lines, _unfinished = file.read(_TAIL_BYTES).decode(errors="replace").split("\n")
+        lines = lines[1:] if start else lines  # the first may have lost its beginning
+    tail = "\n".join(clean(line.rstrip(), _TAIL_LINE_LENGTH) for line in lines[-TAIL_LINES:])
+    if tail != entries.fetch_reply(client, "GET", store.LOG_TAIL):
+        with store.translate_errors():
+            client.set(store.LOG_TAIL, tail)
 
 
 def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:

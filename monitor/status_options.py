@@ -75,7 +75,10 @@ class StatusOptions:
             check = self._results.get(check_id)  # it may have ended between the two reads
             if check is None:
                 raise NotFound(N_("No se conoce esa consulta, o su resultado ya no se conserva."))
-        return _build_check_response(check_id, check, self._targets)
+        if check is None:
+            return _build_check_response(check_id, None, self._targets)
+        # A check leaves the outbox when the log manager has written its last line.
+        return _build_check_response(check_id, check, self._targets, written=not self._outbox.holds(check_id))
 
 
 def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | None:
@@ -98,12 +101,12 @@ def _refuse_pending(target: Target, calls: TargetCalls | None) -> None:
             raise Conflict(detail.format(name=target.name))
 
 
-def _build_check_response(check_id: str, check: Check | None, targets: Targets) -> Response:
+def _build_check_response(check_id: str, check: Check | None, targets: Targets, **fields: object) -> Response:
     """Return 200 with the result of an ended check, or 202 if `check` is None because it is in flight."""
     status = Status.IN_FLIGHT
     if check is not None:
         status = check.status or Status.UNAVAILABLE
-    body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text}
+    body: dict[str, Any] = {"id": check_id, "status": status.name.lower(), "text": status.text, **fields}
     body["target"] = targets.name_of(get_key(check_id))
     if check is not None:
         with use_language("es"):

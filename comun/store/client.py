@@ -38,6 +38,7 @@ SKETCHES = "suite:sketches:"  # + level:chunk: 32-bit counters of end-to-end lat
 LEGS = "suite:leg-sketches:"  # + minute: 32-bit counters, a latency sketch for each leg
 TOTALS = "suite:totals"  # hash: counter name → total since the store was created
 RECENT = "suite:recent"  # list: recently ended checks, newest first; + :status: those with that status
+LOG_TAIL = "suite:log-tail"  # string: the last lines of logs.txt, for a panel on any host
 EVENTS = "suite:events"  # list of JSON, newest first: state changes, restarts, faults
 ALERTS = "suite:alerts"  # list of JSON, newest first: alerts still to be delivered
 RECEPTOR = "suite:receptor"  # string, JSON: the receptor's state as the monitor sees it

@@ -37,6 +37,7 @@ KINDS = {
     store.RESULTS_INDEX: "zset",
     store.TOTALS: "hash",
     store.RECENT: "list",
+    store.LOG_TAIL: "string",
     store.EVENTS: "list",
     store.RECEPTOR: "string",
     store.RECEPTOR_MODEL: "string",

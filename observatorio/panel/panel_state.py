@@ -153,7 +153,7 @@ def build_state(
         "unreadable": [{"key": key, "entries": count} for key, count in facts.unreadable.items()],
         "resent": facts.totals.get("resent", 0),
         "checks": [describe_check(check, deadline) for check in facts.recent],
-        "logs": format_log_lines(facts.recent),
+        "logs": list(facts.log_tail),
     }
 
 

@@ -91,6 +91,7 @@ class Check(TypedDict):
     target: str
     cause: NotRequired[CauseJson | None]
     lines: NotRequired[list[str]]
+    written: NotRequired[bool]  # in /status/<id>: whether logs.txt has the lines yet
     hops: NotRequired[HopTimes]
 
 

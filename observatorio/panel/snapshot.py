@@ -20,6 +20,7 @@ from comun.store.receptor_choice import Choice
 from comun.store.receptor_choice import decode as decode_choice
 from comun.store.role_errors import RoleError
 from comun.store.service_states import ServiceReport, decode_services
+from comun.text import clean_lines
 from observatorio.counters.call_center import (
     decode_recent,
     decode_second,
@@ -34,7 +35,7 @@ from observatorio.watch.targets.events import Event
 from observatorio.watch.targets.journal import decode_events, decode_receptor
 from observatorio.watch.targets.state import TargetState
 
-RECENT_ITEMS = 20  # checks, log lines and events
+RECENT_ITEMS = 20  # checks and events
 
 
 class Snapshot(NamedTuple):
@@ -59,6 +60,7 @@ class Snapshot(NamedTuple):
     errors: Sequence[RoleError] = ()
     failing_channels: Mapping[str, ChannelFailure] = {}
     services: Sequence[ServiceReport] = ()
+    log_tail: Sequence[str] = ()  # the last lines of logs.txt
     write_refusal: str = ""  # the error code while the store refuses writes
 
 
@@ -86,6 +88,7 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
         "events": _Field([store.EVENTS], _queue_newest, decode_events),
         "recent": _Field([store.RECENT], _queue_newest, decode_recent),
+        "log_tail": _Field([store.LOG_TAIL], Pipeline.get, lambda reply: clean_lines(reply or "").splitlines()),
         "receptor": _Field([store.RECEPTOR], Pipeline.get, decode_receptor),
         "receptor_choice": _Field([store.RECEPTOR_MODEL], Pipeline.get, decode_choice),
         "watched_since": _Field([store.WATCHED_SINCE], Pipeline.get, decode_second),

@@ -453,7 +453,7 @@ class PanelStub:
             for hop, t in zip(Hop, check["hops"], strict=False)
         }
         with use_language("es"):
-            return as_json({**check, "text": Status[check["status"].upper()].text, "hops": hops})
+            return as_json({**check, "text": Status[check["status"].upper()].text, "hops": hops, "written": True})
 
 
 def main() -> None:

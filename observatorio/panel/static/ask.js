@@ -1,8 +1,8 @@
 // Sends a single check, and animates the path of the one that the page's main button sends.
 
-import { $, _, at, count, describeCause, get, LANGUAGE, lasting, mark, WORDS, write } from './common.js';
+import { $, _, at, count, describeCause, get, LANGUAGE, lasting, mark, pause, WORDS, write } from './common.js';
 import { DEFAULT } from './target_labels.js';
-import { HOPS, legs, openTrail } from './trail.js';
+import { awaitLines, HOPS, legs, openTrail } from './trail.js';
 
 const STATIONS = [...document.querySelectorAll('.station')].map(({ id }) => id.slice('station-'.length)); // in order
 const REFUSALS = { // rejection reasons by Retry-After value, because `GET /status` responds only in Spanish
@@ -15,13 +15,14 @@ const TRAVEL_MS = 3200; // animation time for a round trip that really takes a f
 
 const calm = matchMedia('(prefers-reduced-motion: reduce)');
 let isAsking = false;
+let followed = null; // the check whose path is shown
 
 const seconds = (iso) => (iso ? Math.floor(Date.parse(iso) / 1000) + Number(/\.\d+/.exec(iso)?.[0] ?? 0) : null);
-const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 async function ask() {
   if (isAsking) return;
   isAsking = true;
+  followed = null;
   $('show-trail').hidden = true;
   STATIONS.forEach((id) => arrive(id, ''));
   mark($('answer'), 'in_flight', _('Consulta en curso…'));
@@ -77,7 +78,7 @@ async function follow(check) {
   }
   if (check.status !== 'unanswered') {
     await travel('monitor', 'logs', 400);
-    arrive('logs', _('anotada'));
+    followWriting(check);
   }
   $('token').hidden = true;
   mark($('answer'), check.status, describeAnswer(check));
@@ -85,9 +86,14 @@ async function follow(check) {
   $('show-trail').onclick = () => openTrail(check);
 }
 
-function arrive(id, text) {
+async function followWriting(check) {
+  followed = check;
+  if (await awaitLines(check.id, () => followed === check, () => arrive('logs', _('por anotar'), false))) arrive('logs', _('anotada'));
+}
+
+function arrive(id, text, isReached = text !== '') {
   const station = $(`station-${id}`);
-  station.classList.toggle('reached', text !== '');
+  station.classList.toggle('reached', isReached);
   write(station.querySelector('.arrived'), text);
 }
 

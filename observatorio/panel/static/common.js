@@ -133,6 +133,8 @@ export function spanHead(words, unknown) {
 
 // ---- API requests ------------------------------------------------------------------------------------------------
 
+export const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
+
 /** Return [response, parsed JSON body]. A network or parse error gives a response with `ok: false`. */
 export async function get(path, options = {}) {
   try {

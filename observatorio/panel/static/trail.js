@@ -1,6 +1,6 @@
 // Shows the hops of one check as a sequence diagram, a table and its lines of logs.txt.
 
-import { $, _, describeCause, exactly, lasting, logLine, make, mark, write } from './common.js';
+import { $, _, describeCause, exactly, get, lasting, logLine, make, mark, pause, write } from './common.js';
 import { DEFAULT, nameOf } from './target_labels.js';
 
 export const HOPS = [
@@ -16,15 +16,36 @@ const LANES = [_('Monitor'), _('Plataforma'), _('Receptor')];
 /** Return the milliseconds between consecutive hops. */
 export const legs = (hops) => hops.slice(1).flatMap((time, index) => (time && hops[index] ? [(time - hops[index]) * 1000] : []));
 
+/** Resolve to true once logs.txt has a check's lines, or to false once they are not wanted. */
+export async function awaitLines(id, isWanted, onWait) {
+  while (isWanted()) {
+    const [response, body] = await get(`status/${id}`);
+    if (!isWanted()) break;
+    if (body.written || response.status === 404) return true; // the monitor forgets a check only after it is written
+    onWait();
+    await pause(500);
+  }
+  return false;
+}
+
 export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [] }) {
   write($('trail-target'), nameOf(target));
   write($('trail-cause'), describeCause(cause) ?? '');
-  $('trail-lines').replaceChildren(...lines.map(logLine));
   write($('trail-id'), id);
   mark($('trail-status'), status);
   $('trail-hops').replaceChildren(...HOPS.flatMap((hop, index) => (hops[index] ? [hopRow(hop, index, hops)] : [])));
   $('trail').showModal();
   $('trail-picture').replaceChildren(sequence(hops, $('trail-picture').clientWidth));
+  showLines(id, lines);
+}
+
+async function showLines(id, lines) {
+  const isShown = () => $('trail').open && $('trail-id').textContent === id;
+  $('trail-lines').replaceChildren();
+  $('trail-waiting').hidden = true;
+  if (!await awaitLines(id, isShown, () => { $('trail-waiting').hidden = false; })) return;
+  $('trail-waiting').hidden = true;
+  $('trail-lines').replaceChildren(...lines.map(logLine));
 }
 
 function hopRow({ what, where }, index, hops) {

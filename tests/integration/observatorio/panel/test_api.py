@@ -4,6 +4,7 @@ import json
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from flask.testing import FlaskClient
@@ -15,6 +16,7 @@ from comun.config.receptor_model import parse
 from comun.ids import new_id
 from comun.messages import Status
 from comun.store import heartbeat, receptor_choice
+from log_manager.upkeep import publish_tail
 from observatorio.counters.time_buckets import Count
 from observatorio.watch.targets.events import make_event
 from observatorio.watch.targets.journal import Journal
@@ -39,11 +41,28 @@ def test_the_state_tells_what_happened(monitor: Monitor, client: FlaskClient) ->
     assert minute["reported"]["ratio"] == 0.97
     assert sum(state["timeline"]["available"]) == 970
     assert state["timeline"]["available"][int(now - 30) - state["timeline"]["start"]] == 970
-    assert len(state["checks"]) == len(state["logs"]) == 20
-    assert state["logs"][-1].endswith(
-        "- Monitor - Respuesta recibida desde la plataforma de mensajes, Status - No disponible :("
-    )
+    assert len(state["checks"]) == 20
+    assert state["logs"] == []  # no log manager has written them
     assert (state["receptor"]["setting"], state["receptor"]["model"]) == (0.97, "bernoulli?p=0.97")
+
+
+@pytest.mark.parametrize(
+    ("content", "shown"),
+    [
+        (None, []),  # no file
+        (b"one\r\ntwo\nunfinished", ["one", "two"]),
+        (b"".join(b"line %d\n" % n for n in range(20_000)), [f"line {n}" for n in range(19_980, 20_000)]),
+        (b"x" * 100_000 + b"\nlast\n", ["last"]),  # no half line
+    ],
+    ids=["missing", "short", "long", "wide"],
+)
+def test_the_latest_lines_are_those_of_the_file(
+    monitor: Monitor, client: FlaskClient, tmp_path: Path, content: bytes | None, shown: list[str]
+) -> None:
+    if content:
+        (tmp_path / "logs.txt").write_bytes(content)
+    publish_tail(monitor.store, tmp_path / "logs.txt")
+    assert client.get("/api/state").get_json()["logs"] == shown
 
 
 def test_a_state_that_has_not_changed_is_not_sent_again(monitor: Monitor, client: FlaskClient) -> None:
