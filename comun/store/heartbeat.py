@@ -15,7 +15,7 @@ from comun import store
 from comun.config.targets import get_loaded_version
 from comun.errors import StoreUnavailable
 from comun.ids import parse_id
-from comun.store import entries
+from comun.store import entries, timeline
 from comun.store.listening import Listener
 from comun.store.retry import Loop, list_failing_loops
 
@@ -44,15 +44,21 @@ def make_loop(
     the version of the process's targets. `after` runs after each beat. `queues` returns the suite's queues that the
     process consumes, and whether it has the tasks of each. `fields` are added to each beat.
 
-    A graceful exit removes the heartbeat, so that the next process does not count as a restart.
+    A graceful exit removes the heartbeat, so that the next process does not count as a restart. A process that wakes
+    up late for a beat was paused, and records that on the timeline.
     """
     started_at = dict[int, float]()
+    slept_at: float | None = None  # monotonic seconds; None after a failed beat, since the loop then backs off
 
     def key(pid: int) -> str:
         return f"{role}@{socket.gethostname()}:{pid}"  # a laptop's host name can change with its network
 
     def tell() -> None:
+        nonlocal slept_at
         now = time.time()
+        silence = 0.0 if slept_at is None else time.monotonic() - slept_at
+        slept_at = None
+        record_silence(client, role, now - silence, now)
         host = socket.gethostname()
         pid = os.getpid()  # read each time, in case of a fork
         if pid not in started_at:
@@ -74,6 +80,7 @@ def make_loop(
         with store.translate_errors():
             client.hset(store.WORKERS, key(pid), json.dumps(beat))
         after()
+        slept_at = time.monotonic()
 
     def take_back(pid: int) -> None:
         loop.stop()
@@ -83,6 +90,13 @@ def make_loop(
 
     loop = Loop(f"heartbeat-{role}", tell, lambda: PERIOD if started_at else 0.0)
     return loop
+
+
+def record_silence(client: redis.Redis, role: str, last_beat: float, end: float) -> None:
+    """Record a pause if a process missed a beat between two times (epoch seconds). Raises StoreUnavailable."""
+    if end - last_beat > MISSED:
+        paused_at = last_beat + PERIOD / 2  # at any time before the next beat was due
+        timeline.record_fault(client, paused_at, role=role, lasted=end - paused_at)
 
 
 def start(

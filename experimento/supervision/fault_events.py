@@ -3,7 +3,6 @@
 The events go to the store for the dashboard, and to the event log for run reports.
 """
 
-import json
 import os
 import sys
 import time
@@ -14,12 +13,12 @@ from pathlib import Path
 from comun import files, store
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.language import _
+from comun.store import timeline
 from experimento.runs.events import EventKind
 from experimento.supervision import rollback
 from experimento.supervision.event_log import EventLog, read_events
 from experimento.supervision.running import read_supervised
 
-MAX_EVENTS = 1_000  # events kept in the store; the same limit as the monitor's
 _LOCK = "lock"  # in the folder of the undo records
 _held_locks: dict[Path, int] = {}  # this process's descriptors, by the resolved history folder
 
@@ -34,12 +33,8 @@ def record_fault_event(broker_url: str, var_dir: Path, fault: str, kind: EventKi
     if not broker_url:
         return  # another system has no dashboard
     side = "begins" if kind is EventKind.INJECTED else "ends"
-    event = {"at": time.time(), "kind": "fault", "text": fault, side: fault}
-    with suppress(StoreUnavailable), store.translate_errors():
-        pipe = store.connect(broker_url).pipeline()
-        pipe.lpush(store.EVENTS, json.dumps(event))
-        pipe.ltrim(store.EVENTS, 0, MAX_EVENTS - 1)
-        pipe.execute()
+    with suppress(StoreUnavailable):
+        timeline.record_fault(store.connect(broker_url), time.time(), **{side: fault})
 
 
 def record_start(var_dir: Path, process: str, fault: str) -> None:

@@ -17,7 +17,7 @@ from comun.messages import Role, Status
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters
 from comun.secrets import mask_url
-from comun.store import entries, heartbeat, role_errors
+from comun.store import entries, heartbeat, role_errors, timeline
 from comun.store.outbox import Outbox
 from comun.store.service_states import ServiceReport, write_services
 from experimento.supervision.dead_letter_notices import NewestLetter
@@ -142,6 +142,11 @@ class Probes:
         with suppress(StoreUnavailable):
             write_services(self._store, services)
 
+    def report_stall(self, since: float, **who: str) -> None:
+        """Record that a `role` or a `service` has done no work from `since` (epoch seconds) until now."""
+        with suppress(StoreUnavailable):
+            timeline.record_fault(self._store, since, lasted=time.time() - since, **who)
+
     def tell_end(self, end: ProcessExit) -> bool:
         """Record a process exit in the store. Return False if the store is unreachable."""
         with suppress(StoreUnavailable):
@@ -152,6 +157,10 @@ class Probes:
                 for name, beat in beats.items()
                 if (beat["role"], beat["host"]) == (end.role, here) and not is_alive(beat["pid"])
             ]
+            last = beats.get(f"{end.role}@{here}:{end.pid}")
+            was_store_up = time.time() - end.at < heartbeat.MISSED  # otherwise its beats could not arrive
+            if last and was_store_up:  # a process that dies while it is paused cannot report that itself
+                heartbeat.record_silence(self._store, end.role, last["beat"], end.at)
             heartbeat.record_exit(self._store, end.role, end.pid, at=end.at, how=end.how, silent=silent)
             return True
         return False

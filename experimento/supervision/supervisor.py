@@ -52,6 +52,7 @@ class Observer(Protocol):
     def work(self) -> WorkSnapshot | None: ...
     def tell_missing(self, names: Sequence[str]) -> None: ...
     def report_services(self, services: Sequence[ServiceReport]) -> None: ...
+    def report_stall(self, since: float, **who: str) -> None: ...
     def tell_end(self, end: ProcessExit) -> bool: ...
     def tell_broker_stops(self) -> None: ...
     def trouble(self) -> str: ...
@@ -184,6 +185,8 @@ class Supervisor:
             if services := self._services.poll(time.time()):
                 await self._probe(partial(self._observer.report_services, services), None)
                 self._show(self._services.mark_paused(self._list_processes()))
+            for name, since in self._services.take_ended_pauses():
+                await self._probe(partial(self._observer.report_stall, since, service=name), None)
             for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
@@ -369,6 +372,8 @@ class Supervisor:
                 )
                 self._events.note(EventKind.KILLED, child.spec.name)
                 child.kill()
+                since = time.time() - (time.monotonic() - child.progress.since)
+                self._spawn(self._probe(partial(self._observer.report_stall, since, role=child.spec.role), None))
 
     def _list_missing(self) -> list[str]:
         return [child.spec.name for child in self._children if child.missing]

@@ -1,7 +1,7 @@
 """Totals, latency percentiles and a time series for any range of up to a year."""
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple, cast
 
 from comun.config.targets import DEFAULT
@@ -115,12 +115,24 @@ def build_history(
         ],
         "flips": [flip for flip in flips if plan.start <= flip["at"] < plan.end],
         "incidents": [incident.as_json() for incident in incidents if incident.overlaps(plan.start, plan.end)],
-        "events": [format_event(event) for event in in_range],
+        "events": format_events(in_range),
     }
 
 
-def format_event(event: Event) -> responses.Event:
-    return {"at": event["at"], "kind": event["kind"], "text": describe_event(event)}
+def format_events(events: Iterable[Event]) -> list[responses.Event]:
+    """Return events as JSON, newest first.
+
+    A pause is listed once, from its earliest start, though each process of the API and the supervisor may report it.
+    """
+    listed: list[responses.Event] = []
+    paused_until: dict[str, float] = {}  # by role
+    for event in sorted(events, key=lambda event: event["at"]):
+        if "role" in event and "lasted" in event:
+            if event["at"] < paused_until.get(event["role"], 0):
+                continue
+            paused_until[event["role"]] = event["at"] + event["lasted"]
+        listed.append({"at": event["at"], "kind": event["kind"], "text": describe_event(event)})
+    return listed[::-1]
 
 
 def _list_event_flips(events: Sequence[Event]) -> list[responses.Flip]:

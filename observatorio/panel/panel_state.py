@@ -4,12 +4,12 @@ from collections.abc import Collection, Iterator, Sequence
 from math import isnan, nan
 from typing import Literal, NamedTuple, cast
 
+from comun import ledger_format
 from comun.checks import Check
 from comun.config.targets import NO_TARGETS, Targets
 from comun.consumers import QueueConsumers, describe_problems, list_consumers
 from comun.i18n.language import N_, _
 from comun.ids import get_key
-from comun.ledger_format import format_events
 from comun.messages import DEADLINE, LEGS, PATH_HOPS, Hop, Role, Route, Status
 from comun.store.heartbeat import filter_running, is_running
 from comun.store.receptor_choice import find_replaced_components
@@ -27,7 +27,7 @@ from observatorio.panel.availability import (
     plan_window,
     sample_window,
 )
-from observatorio.panel.history import format_event
+from observatorio.panel.history import format_events
 from observatorio.panel.snapshot import RECENT_ITEMS, Snapshot, compute_queue_age, count_refused_commands
 from observatorio.panel.target_rows import Overview, build_summary
 
@@ -136,7 +136,7 @@ def build_state(
         },
         "windows": [{"window": name, **value.as_json()} for name, value in figures.items()],
         "timeline": build_timeline(facts, plan.timeline),
-        "events": [format_event(event) for event in sorted(facts.events, key=lambda event: event["at"], reverse=True)],
+        "events": format_events(facts.events),
         "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
         "problems": problems if broker["ok"] else [],
         "errors": [cast("responses.CodeError", error.to_json()) for error in facts.errors],
@@ -183,7 +183,7 @@ def describe_check(check: Check, deadline: float = DEADLINE, targets: Targets = 
 def format_log_lines(checks: Sequence[Check]) -> list[str]:
     """Return the last `logs.txt` lines of these checks, in that file's format and local time, newest last."""
     events = [(time, hop, check.status) for check in checks for hop, time in check.events]
-    return format_events(sorted(events)[-RECENT_ITEMS:]).splitlines()
+    return ledger_format.format_events(sorted(events)[-RECENT_ITEMS:]).splitlines()
 
 
 def _describe_receptor(

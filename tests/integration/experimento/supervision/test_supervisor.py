@@ -55,6 +55,9 @@ class Quiet:
     def report_services(self, services: Sequence[ServiceReport]) -> None:
         self.services = services
 
+    def report_stall(self, since: float, **who: str) -> None:
+        pass
+
     def tell_end(self, end: ProcessExit) -> bool:
         self.ends.append((end.role, end.how))
         return True
