@@ -28,9 +28,10 @@ class Event(TypedDict):
     text: str
     before: NotRequired[str]  # flip: the previous status
     after: NotRequired[str]  # flip: the new status
-    role: NotRequired[str]  # restart: the role's id, or empty for the broker
+    role: NotRequired[str]  # restart or fault: the role's id, or empty for the broker
+    service: NotRequired[str]  # fault: the name of a user's service
     how: NotRequired[str]  # restart: the exit reason, if the supervisor saw it
-    lasted: NotRequired[float]  # fault: seconds for which the broker was unavailable
+    lasted: NotRequired[float]  # fault: seconds for which the role, the service or else the broker did not respond
     begins: NotRequired[str]  # fault: the name of an injected fault that begins or ends
     ends: NotRequired[str]
 
@@ -50,11 +51,13 @@ def describe_event(event: Event) -> str:
         return _("Experimento: empieza el fallo «{name}»", name=event["begins"])
     if "ends" in event:
         return _("Experimento: termina el fallo «{name}»", name=event["ends"])
+    process = _(ROLES.get(event.get("role", ""), BROKER))
+    if "service" in event:
+        process = _("El servicio «{name}»", name=event["service"])
     if "lasted" in event:
-        return _("El broker no respondió durante {seconds}\u202fs", seconds=count(event["lasted"]))
+        return _("{who} no respondió durante {seconds}\u202fs", who=process, seconds=count(event["lasted"]))
     if "role" not in event:
         return event["text"]
-    process = _(ROLES[event["role"]] if event["role"] else BROKER)
     reason = event.get("how")
     return (
         _("{who} se reinició ({how})", who=process, how=_translate_exit_reason(reason))

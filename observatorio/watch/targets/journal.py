@@ -10,6 +10,7 @@ import redis
 from comun import store
 from comun.messages import Status
 from comun.store import Command, entries
+from comun.store.timeline import MAX_EVENTS
 from observatorio.counters.commands import push_items
 from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
 from observatorio.watch.targets.alerts import Alert
@@ -17,7 +18,6 @@ from observatorio.watch.targets.codec import decode_state, encode_state
 from observatorio.watch.targets.events import ROLES, Event
 from observatorio.watch.targets.state import TargetState
 
-MAX_EVENTS = 1_000  # maximum events; older ones are dropped
 MAX_ALERTS = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
 
 
@@ -146,7 +146,8 @@ def _decode_event(text: str) -> Event:
         raise ValueError("not a kind of event")
     if event.get("role") and event["role"] not in ROLES:
         raise ValueError("not a role")
-    fields |= {name: entries.parse_text(event[name]) for name in ("role", "how", "begins", "ends") if name in event}
+    texts = ("role", "service", "how", "begins", "ends")
+    fields |= {name: entries.parse_text(event[name]) for name in texts if name in event}
     fields |= {name: entries.parse_time(event[name]) for name in ("lasted",) if name in event}
     return cast(Event, fields)
 
