@@ -99,6 +99,7 @@ def command(
         clock_step=clock_step,
         until_stopped=until_stopped,
         connection_mode=choose_connection_mode(ctx, is_open=bool(arrival_option)),
+        is_from_panel=told is not None,
     )
     done = run_and_report(spec, settings, out=out, name=name, told=told)
     records = done.attack.records

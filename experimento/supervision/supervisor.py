@@ -10,8 +10,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar
 
+from comun.config.settings import Settings
 from comun.i18n.figures import decimal
 from comun.i18n.language import _, ngettext
+from comun.messages import Role
 from comun.reasons import reason
 from comun.store.service_states import ServiceReport
 from experimento.exits import Exit
@@ -30,6 +32,7 @@ from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
 from experimento.supervision.service_watch import ServiceWatch
+from observatorio.panel.run_process import RunProcess
 
 T = TypeVar("T")
 READY_POLL = 0.05  # seconds between readiness probes
@@ -92,6 +95,7 @@ class Supervisor:
         self._nursery = windows.JobLauncher(environment) if windows.IS_WINDOWS else ForkServer(environment)
         self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
         self._services = ServiceWatch(self._children)
+        self._panel_run = RunProcess(Settings(var_dir=var_dir))
         self._console = console
         self._observer = observer
         self._state = replace(board, pid=os.getpid(), started=time.time())
@@ -141,6 +145,7 @@ class Supervisor:
             for child in self._children:
                 child.stop()
                 child.kill()
+            self._panel_run.kill()
             await self._nursery.close()
             await asyncio.gather(*self._keepers.values(), return_exceptions=True)
             withdraw(self._var_dir)
@@ -315,6 +320,8 @@ class Supervisor:
         pid = child.pid or 0
         code = await child.ended()
         probe_task.cancel()
+        if child.spec.name == Role.API.id:
+            self._panel_run.interrupt()
         has_failed = child.ready_at is None and not child.reloading
         child.failure = self._console.cause(child.spec.name, KEPT_LINES) if has_failed else ""
         self._ends.note(child.spec, pid, since=child.since, code=code, asked=child.is_ending)
@@ -401,12 +408,23 @@ class Supervisor:
         self._console.say(_("Deteniendo en orden: {parts} (un segundo Ctrl-C lo corta de inmediato).", parts=parts))
         by_name = {child.spec.name: child for child in self._children}
         pause_task = self._spawn(self._pause_schedule())
+        await self._finish_panel_run()
         for group in policy.order_shutdown({name: child.spec.stage for name, child in by_name.items()}):
             await asyncio.gather(*(self._stop_children(by_name[name]) for name in group))
             if by_name[group[0]].spec.stage == API and not self._hopeless:
                 await self._drain()
             if by_name[group[0]].spec.stage <= WORKERS:
                 pause_task.cancel()
+
+    async def _finish_panel_run(self) -> None:
+        """Interrupt a run that the panel started, and let it write its report while the whole suite still answers."""
+        if self._panel_run.interrupt():
+            self._console.say(_("Se interrumpe la ejecución del panel, y se espera a su informe."))
+        start = time.monotonic()
+        while (waited := time.monotonic() - start) < 2 * GRACE:
+            if not await asyncio.to_thread(self._panel_run.interrupt, stop_waiting=waited > GRACE):
+                return
+            await asyncio.sleep(READY_POLL)
 
     async def _pause_schedule(self) -> None:
         while self._draining:

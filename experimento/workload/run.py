@@ -1,5 +1,6 @@
 """Orchestrate a run: generate the load, gather evidence, judge it and write the report."""
 
+import signal
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import closing, nullcontext
@@ -68,6 +69,7 @@ class RunSpec:
     clock_step: float | None = None  # seconds by which a fault steps the system's clock during the run
     until_stopped: bool = False  # the load ends when its folder has a stop file; the model only sets an upper bound
     connection_mode: ConnectionMode | None = None  # None: the default of `LoadGenerator`
+    is_from_panel: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,6 +128,8 @@ class PreparedRun:
             self._generator, order.model, folder, self._console, test=test, maintenance=order.maintenance, show=show,
             stop_file=stop_file,
         )  # fmt: skip
+        if order.is_from_panel:  # its Stop button may still end the wait for answers, but never the report
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
         plan = _build_final_plan(initial_plan, order, result)
         plan |= _describe_connection_mode(order, self._generator.connection_mode)
         if system_files:

@@ -17,11 +17,13 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from comun import files
+from comun.config.discovery import list_supervised_processes
 from comun.config.settings import Settings, get_bare_environment
 from comun.errors import SuiteError
 from comun.i18n.language import COMMAND_VARIABLE, N_, _, command, current
 from comun.inputs.text_reader import MIB, TooLarge
 from comun.installation import WORK_DIR, python_command
+from comun.messages import Role
 from comun.reasons import describe_error
 from comun.run_names import is_folder_name
 from comun.text import clean
@@ -111,6 +113,22 @@ class RunProcess:
                 # held, so the pid still belongs to the run.
                 os.kill(record["pid"], signal.SIGTERM)
 
+    def interrupt(self, *, stop_waiting: bool = False) -> bool:
+        """End the active run's load, and with `stop_waiting` its wait for answers. Return whether a run is active."""
+        with suppress(RunRefused, OSError):
+            if (current := self.current()) and current["stage"] != "ended":
+                if stop_waiting or current["stage"] != "settling":
+                    self.stop(current["id"])
+                return True
+        return False
+
+    def kill(self) -> None:
+        """End the active run at once. `experimento report` can still judge its requests."""
+        with suppress(RunRefused, OSError, ValueError):
+            pid = files.read_state(self._folder / "started.json")["pid"]
+            if self._is_held():
+                os.kill(pid, signal.SIGKILL)
+
     def comparison(self, one: Path, other: Path, *, anyway: bool) -> responses.Comparison:
         """Run `compare` and return its result.
 
@@ -155,6 +173,7 @@ class RunProcess:
             *("--threads", str(order.threads), "--requests", str(order.requests), "--name", order.name),
             *("--runs", str(self._settings.runs_dir.resolve()), "--folder-in", str(self._folder_file.resolve())),
         ]
+        supervised = list_supervised_processes(self._settings.var_dir, self._settings.broker_url)
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(
                 _build_command("load", *arguments),
@@ -165,6 +184,9 @@ class RunProcess:
                 stderr=output,
                 umask=0o077,
                 pass_fds=(lock,),
+                # A supervisor kills the API's process group, and interrupts the run itself. Without one, the run needs
+                # the terminal's Ctrl-C.
+                start_new_session=Role.API.id in supervised,
             )
         threading.Thread(target=process.wait, name="run", daemon=True).start()  # reap the child when it exits
         record = {"id": secrets.token_hex(8), "pid": process.pid, "started": time.time(), "stopped": None}
