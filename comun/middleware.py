@@ -36,7 +36,7 @@ Wsgi = Callable[[Environ, Start], Iterable[bytes]]
 ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
 MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
-PAGES = ("/", "/docs")  # these accept a `lang` query parameter
+TAKES_LANGUAGE = re.compile(r"/(docs|badge/.*|runs/.*)?")  # the paths that accept a `lang` query parameter
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
@@ -323,10 +323,14 @@ def choose_language(environ: dict[str, Any]) -> str | None:
     if path == CHECKS or path.startswith(f"{CHECKS}/"):
         return None
     incoming = Request(environ)
-    requested = incoming.args.get("lang") if path in PAGES else None
-    if requested in LANGUAGES:
-        return requested
-    return _match_language(incoming)
+    requested = read_requested_language(incoming) if TAKES_LANGUAGE.fullmatch(path) else None
+    return requested or _match_language(incoming)
+
+
+def read_requested_language(incoming: Request) -> str | None:
+    """Return the language that `lang` names, as in `en`, `EN` or `en-GB`; None if it names none of ours."""
+    language = re.split("[-_]", incoming.args.get("lang", "").strip().lower())[0]
+    return language if language in LANGUAGES else None
 
 
 def _match_language(incoming: Request) -> str:

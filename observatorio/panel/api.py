@@ -57,10 +57,9 @@ def make_api(sources: Sources) -> Blueprint:
     targets_api.add_routes(api, board, sources.deadline, sources.now)
     _add_figure_routes(api, sources, board)
 
+    # Pages for people ignore unknown parameters: mail and chat programs add their own to a link.
     @api.get("/")
     def show_panel() -> str:
-        allow_parameters("lang")
-        query.check_language()
         return pages.render_panel()
 
     @api.get("/api/state")
@@ -79,8 +78,6 @@ def make_api(sources: Sources) -> Blueprint:
 
     @api.get("/docs")
     def show_docs() -> str:
-        allow_parameters("lang")
-        query.check_language()
         return pages.render_docs()
 
     @api.get("/metrics")
@@ -163,7 +160,7 @@ def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, 
 
     Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
     """
-    allow_parameters("window", "target", "metric")
+    allow_parameters("window", "target", "metric", "lang")
     name, length = query.read_window("24h")
     requested = query.read_target(board.find)
     metric = query.read_choice("metric", METRICS)

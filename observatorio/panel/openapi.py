@@ -102,15 +102,14 @@ def _describe_paths() -> Json:
         "status", build_enum_schema(*(member.name.lower() for member in Status)), _("Solo las de esta clase.")
     )
     identifier = _describe_parameter("id", build_id_schema(), _("El id de la consulta."), "path")
-    language = _describe_parameter(
-        "lang", build_enum_schema(*LANGUAGES), _("El idioma; por omisión, el que prefiera el navegador.")
-    )
+    languages = {**STRING, "description": ", ".join(LANGUAGES)}  # no enum: any other value is ignored
+    language = _describe_parameter("lang", languages, _("El idioma; por omisión, el que prefiera el navegador."))
     target = _describe_parameter("target", _build_target_schema(), _("El destino; por omisión, el call center."))
     metric = _describe_parameter(
         "metric", build_enum_schema(*METRICS), _("service: la disponibilidad del monitor; reported: la del destino.")
     )
     only_target = _describe_parameter("target", _build_target_schema(), _("Solo este destino; por omisión, todos."))
-    badge = [window, target, metric]
+    badge = [window, target, metric, language]
     accepted = _describe_response(
         _("Encolada; con wait, su resultado."), {"oneOf": [build_ref("Accepted"), build_ref("Check")]}
     )

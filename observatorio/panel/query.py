@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection
 from flask import request
 from werkzeug.exceptions import BadRequest, NotFound
 
-from comun.i18n.language import LANGUAGES, _
+from comun.i18n.language import _
 from comun.messages import Status
 from observatorio.panel import history
 from observatorio.watch.targets.roster import WatchedTarget
@@ -37,11 +37,6 @@ def read_status() -> Status | None:
     names = {member.name.lower(): member for member in Status}
     text = read_choice("status", names)
     return None if text is None else names[text]
-
-
-def check_language() -> None:
-    """Raise BadRequest if `lang` is not a supported language. The middleware has already applied a valid one."""
-    read_choice("lang", LANGUAGES)
 
 
 def read_target(find: Callable[[str], WatchedTarget | None]) -> WatchedTarget | None:

@@ -112,7 +112,6 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
 
 def _serve_sandboxed(page: bytes | None) -> Response:
-    allow_parameters()
     if page is None:
         raise NotFound(_("No se conoce esa ejecución, o no tiene informe."))
     return Response(page, mimetype="text/html", headers=dict(HEADERS) | {"Content-Security-Policy": REPORT_POLICY})

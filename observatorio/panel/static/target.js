@@ -4,7 +4,7 @@ import { describeAnswer, sendCheck } from './ask.js';
 import { Budget } from './budget.js';
 import { Chart } from './chart.js';
 import { showChecks } from './checks.js';
-import { $, _, get, mark, write } from './common.js';
+import { $, _, get, LANGUAGE, mark, write } from './common.js';
 import { showIncidents } from './incidents.js';
 import { addressOf, explain, isOutdated, nameOf, statusOf } from './target_labels.js';
 import { openTrail } from './trail.js';
@@ -74,7 +74,8 @@ function show(target) {
 }
 
 function showBadge(name) {
-  const address = new URL(`badge/availability.svg?${new URLSearchParams({ target: name })}`, location.origin + location.pathname);
+  const query = new URLSearchParams({ target: name, lang: LANGUAGE });
+  const address = new URL(`badge/availability.svg?${query}`, location.origin + location.pathname);
   $('target-badge').src = address;
   write($('target-markdown'), `![${name}](${address})`);
 }

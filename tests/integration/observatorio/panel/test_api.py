@@ -95,7 +95,15 @@ def test_the_state_is_told_in_each_readers_language(monitor: Monitor, client: Fl
         assert "Content-Language" not in client.get(path).headers, path
     badge = client.get("/badge/availability.json?window=1h", headers={"Accept-Language": "en"}).get_json()
     assert (badge["label"], badge["message"]) == ("availability 1h", "no data")
-    assert client.get("/?lang=fr").status_code == 400
+    for path, language in {
+        "/?lang=fr": "es",
+        "/?lang=EN&utm_source=x": "en",
+        "/docs?lang=en_GB&fbclid=1&fbclid=2": "en",
+        "/badge/availability.svg?lang=en": "en",
+    }.items():
+        answer = client.get(path)
+        assert (answer.status_code, answer.headers["Content-Language"]) == (200, language), path
+    assert client.get("/badge/availability.svg?traget=web").status_code == 400  # it would show another's figure
 
 
 def test_two_processes_agree_on_the_entity_tag(broker_url: str, monitor: Monitor) -> None:
