@@ -58,13 +58,7 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
     run = run_folder.read_run(folder)
     records.check_allowed(run.records)
     _check_summary(folder / report.SUMMARY)
-    if outage is not None:
-        plan: RunPlan = {**run.plan, "outage": outage.text}
-        if plan.get("rate"):  # with a rate profile this is only the mean rate, so count the actual requests
-            plan["outage_requests"] = count_affected_requests(
-                outage, np.array([record.intended for record in run.counted])
-            )
-        run = replace(run, plan=plan)
+    run = declare_outage(run, outage)
     summary = summarize(run, requirements or read_requirements(run))
     page = report.render(summary, "html")
     try:
@@ -74,6 +68,16 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
         message = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
         raise report.ReportUnwritable(message) from exc
     return summary
+
+
+def declare_outage(run: Run, outage: DeclaredOutage | None) -> Run:
+    """Return the run with this outage, if any, in place of the one that it declared."""
+    if outage is None:
+        return run
+    plan: RunPlan = {**run.plan, "outage": outage.text}
+    if plan.get("rate"):  # with a rate profile this is only the mean rate, so count the actual requests
+        plan["outage_requests"] = count_affected_requests(outage, np.array([record.intended for record in run.counted]))
+    return replace(run, plan=plan)
 
 
 def store_fault_times(folder: Path, run: Run, times: FaultTimes | None) -> None:

@@ -154,7 +154,7 @@ def _describe_paths() -> Json:
             _("La disponibilidad para shields.io"), {200: _describe_success(responses.Shields)}, badge, 404, 503
         ),
         **_describe_target_paths(second),
-        **_describe_run_paths(html),
+        **_describe_run_paths(html, languages),
         "/metrics": _describe_get(_("Métricas para Prometheus"), text, [only_target], 404, 503),
         "/openapi.json": _describe_get(
             _("Este documento"), {200: _describe_response("OpenAPI 3.1.", {"type": "object"})}
@@ -228,13 +228,14 @@ def _describe_target_paths(second: Json) -> Json:
     }
 
 
-def _describe_run_paths(html: dict[int, Json]) -> Json:
+def _describe_run_paths(html: dict[int, Json], languages: Json) -> Json:
     folder = {"type": "string", "pattern": f"^{FOLDER.pattern}$", "description": _("la carpeta de una ejecución")}
     first = _describe_parameter("a", folder, _("La primera ejecución."))
     second = _describe_parameter("b", folder, _("La segunda ejecución."))
     sides = [{**parameter, "required": True} for parameter in (first, second)]
     string = {**STRING, "description": _("un texto")}
     by_name = _describe_parameter("name", string, _("La carpeta de la ejecución."), "path")
+    language = _describe_parameter("lang", languages, _("El idioma; por omisión, aquel en que se escribió."))
     inner = [_describe_parameter(name, string, _("Una subcarpeta."), "path") for name in ("fault", "run")]
     by_id = _describe_parameter("id", string, _("El id devuelto al iniciar la ejecución."), "path")
     flag = {"type": "integer", "minimum": 0, "maximum": 1}
@@ -255,10 +256,10 @@ def _describe_run_paths(html: dict[int, Json]) -> Json:
             _("Detiene la ejecución de forma ordenada, como Ctrl-C"), started, "Nothing", by_id
         ),
         "/api/comparison": _describe_get(_("Compara dos ejecuciones"), compared, [*sides, anyway], 404, 409),
-        "/runs/{name}/report.html": _describe_get(_("El informe de una ejecución"), html, [by_name], 404),
+        "/runs/{name}/report.html": _describe_get(_("El informe de una ejecución"), html, [by_name, language], 404, 409),
         "/runs/{name}/faults.html": _describe_get(_("La tabla de una ejecución con fallos"), html, [by_name], 404),
         "/runs/{name}/{fault}/{run}/report.html": _describe_get(
-            _("El informe de un fallo"), html, [by_name, *inner], 404
+            _("El informe de un fallo"), html, [by_name, *inner, language], 404, 409
         ),
     }
 

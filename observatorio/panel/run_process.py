@@ -12,6 +12,7 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -31,7 +32,8 @@ from observatorio.panel import responses
 from observatorio.panel.runs import SUMMARY
 
 PLAN = "run.json"  # in the run's folder; records when the last request ended
-COMPARISON_TIMEOUT = 60.0  # seconds a comparison may take
+COMMAND_TIMEOUT = 60.0  # seconds that a comparison or a translation may take
+MAX_TRANSLATIONS = 3  # at a time, in one API process
 BUSY = N_("Ya hay una ejecución en marcha; se hace una a la vez.")
 _NOT_COMPARED: dict[str, Any] = {"text": "", "figures": [], "conclusion": "", "scope": ""}
 _NO_LOCKS = N_("En Windows las ejecuciones se inician desde la terminal: python -m experimento load.")
@@ -59,6 +61,7 @@ class RunProcess:
         self._folder_file = self._folder / "folder"  # the run writes its folder's path here
         self._output = self._folder / "output.txt"
         self._comparing = threading.Lock()
+        self._translating = threading.Semaphore(MAX_TRANSLATIONS)
 
     def start(self, order: Order) -> str:
         """Start a run and return its id. Raises RunRefused."""
@@ -138,15 +141,7 @@ class RunProcess:
             raise RunRefused(_("Ya se está haciendo una comparación; espere a que termine."))
         flags = ["--anyway"] if anyway else []
         try:
-            result = subprocess.run(
-                _build_command("compare", "--format", "json", *flags, str(one), str(other)),
-                cwd=WORK_DIR,
-                env={**get_bare_environment(), **_build_language_variables()},
-                stdin=subprocess.DEVNULL,
-                capture_output=True,
-                check=False,
-                timeout=COMPARISON_TIMEOUT,
-            )
+            result = _capture(_build_command("compare", "--format", "json", *flags, str(one), str(other)))
         except (OSError, subprocess.TimeoutExpired) as exc:
             raise RunRefused(_("La comparación no terminó a tiempo.")) from exc
         finally:
@@ -162,10 +157,16 @@ class RunProcess:
             "scope": report["scope"],
         }
 
-    def compare(self, one: Path, other: Path, *, anyway: bool) -> tuple[int, str]:
-        """Return only the exit code and the text of `comparison`."""
-        comparison = self.comparison(one, other, anyway=anyway)
-        return comparison["exit"], comparison["text"]
+    def translate_report(self, folder: Path) -> bytes | None:
+        """Return a run's report in the current language; None if its files do not give it. Raises RunRefused."""
+        if not self._translating.acquire(blocking=False):
+            raise RunRefused(_("Se están traduciendo otros informes; vuelva a cargar la página."))
+        try:
+            return _capture(python_command("experimento.reports.translation", str(folder.resolve()))).stdout or None
+        except (OSError, subprocess.TimeoutExpired):
+            return None
+        finally:
+            self._translating.release()
 
     def _launch(self, order: Order, lock: int) -> str:
         self._folder_file.unlink(missing_ok=True)
@@ -219,6 +220,19 @@ class RunProcess:
 
 def _build_command(*words: str) -> list[str]:
     return list(python_command("experimento", *words))
+
+
+def _capture(argv: Sequence[str]) -> subprocess.CompletedProcess[bytes]:
+    """Run a program in the request's language. Raises OSError or TimeoutExpired."""
+    return subprocess.run(
+        argv,
+        cwd=WORK_DIR,
+        env={**get_bare_environment(), **_build_language_variables()},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+        timeout=COMMAND_TIMEOUT,
+    )
 
 
 def _build_language_variables() -> dict[str, str]:

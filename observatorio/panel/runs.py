@@ -61,20 +61,13 @@ class Runs:
         """Return the folder of a load run."""
         return _find_child(self._directory, name, is_run)
 
-    def report(self, name: str) -> bytes | None:
-        folder = self.folder(name)
-        return None if folder is None else _read(folder / REPORT)
+    def fault_folder(self, name: str) -> Path | None:
+        """Return the folder of a fault run."""
+        return _find_child(self._directory, name, is_fault_run)
 
-    def fault_page(self, name: str) -> bytes | None:
-        folder = _find_child(self._directory, name, is_fault_run)
-        return None if folder is None else _read(folder / FAULT_PAGE)
-
-    def fault_report(self, name: str, fault: str, run: str) -> bytes | None:
-        """Return the report of the load that ran during one fault of a fault run."""
-        folder = _find_child(
-            _find_child(_find_child(self._directory, name, is_fault_run), fault, _is_folder), run, is_run
-        )
-        return None if folder is None else _read(folder / REPORT)
+    def load_folder(self, name: str, fault: str, run: str) -> Path | None:
+        """Return the folder of the load that ran during one fault of a fault run."""
+        return _find_child(_find_child(self.fault_folder(name), fault, _is_folder), run, is_run)
 
     def _describe(self, folder: Path) -> responses.Run:
         source, page, describe = (
@@ -88,7 +81,7 @@ class Runs:
             return {**describe(folder, {}), "report": has_page}
         stamp = (stat.st_mtime_ns, stat.st_size)
         if self._cache.get(path, (None,))[0] != stamp:
-            self._cache[path] = (stamp, describe(folder, _parse_document(_read(path))))
+            self._cache[path] = (stamp, describe(folder, _parse_document(read_file(path))))
         return {**self._cache[path][1], "report": has_page}
 
 
@@ -209,7 +202,7 @@ def _get_measured(figures: Mapping[str, Any], name: str) -> Any:
     return figures.get(name)
 
 
-def _read(path: Path) -> bytes | None:
+def read_file(path: Path) -> bytes | None:
     try:
         return files.read_bytes(path, MAX_FILE_SIZE)
     except TooLarge as exc:

@@ -1,6 +1,7 @@
 """Flask routes to list, compare, start and stop runs, and to serve their reports."""
 
 import threading
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from flask import Blueprint, Response, jsonify, request
@@ -10,11 +11,11 @@ from comun import run_names
 from comun.access import check_may_start_runs
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
-from comun.middleware import HEADERS, allow_parameters
+from comun.middleware import HEADERS, allow_parameters, read_requested_language
 from observatorio.panel import query, responses
 from observatorio.panel.responses import MAX_REQUESTS, MAX_THREADS
 from observatorio.panel.run_process import BUSY, Order, RunProcess, RunRefused
-from observatorio.panel.runs import Runs
+from observatorio.panel.runs import FAULT_PAGE, REPORT, Runs, read_file
 
 NAME = run_names.NAME  # the pattern that `load --name` accepts
 NAME_RULE = N_(
@@ -76,15 +77,24 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
     @api.get("/runs/<name>/report.html")
     def show_report(name: str) -> Response:
-        return _serve_sandboxed(runs.report(name))
+        return _serve_sandboxed(_read_report(runs.folder(name)))
 
     @api.get("/runs/<name>/faults.html")
     def show_faults(name: str) -> Response:
-        return _serve_sandboxed(runs.fault_page(name))
+        folder = runs.fault_folder(name)
+        return _serve_sandboxed(folder and read_file(folder / FAULT_PAGE))
 
     @api.get("/runs/<name>/<fault>/<run>/report.html")
     def show_fault_report(name: str, fault: str, run: str) -> Response:
-        return _serve_sandboxed(runs.fault_report(name, fault, run))
+        return _serve_sandboxed(_read_report(runs.load_folder(name, fault, run)))
+
+    def _read_report(folder: Path | None) -> bytes | None:
+        """Return a run's stored report, or its translation if `lang` asks for another language."""
+        page = folder and read_file(folder / REPORT)
+        language = read_requested_language(request)
+        if folder and page and language and f'<html lang="{language}">'.encode() not in page:
+            return _call_or_conflict(process.translate_report, folder) or page
+        return page
 
     def _read_authorised_body() -> dict[str, Any]:
         """Authorise a state-changing request and return its JSON body. Raises HTTPException."""

@@ -329,7 +329,7 @@ def test_the_runs_are_listed_with_their_verdicts_and_a_report_each(stub: PanelSt
         ["Cumple", "No concluyente interrumpida", "No cumple", "Pérdidas, duplicados o descuadre", "Sin juzgar"]
     ):
         expect(rows.nth(place).locator("td").nth(1)).to_have_text(verdict)
-    expect(rows.first.get_by_role("link")).to_have_attribute("href", f"runs/{stub.runs[0]['name']}/report.html")
+    expect(rows.first.get_by_role("link")).to_have_attribute("href", f"runs/{stub.runs[0]['name']}/report.html?lang=es")
     expect(rows.nth(4).get_by_role("link")).to_have_count(0)
 
 
@@ -340,7 +340,7 @@ def test_the_run_list_leads_with_the_figure_that_decided_the_verdict(stub: Panel
     expect(load.locator(".judged li").first).to_have_text("p99<500ms → 636\u00a0ms (No cumple)")
     expect(faults.locator(".judged")).to_contain_text("detection_p95<5s → 7,2\u00a0s")
     expect(faults).to_contain_text("fallo inyectado: replica-kill")
-    expect(faults.get_by_role("link")).to_have_attribute("href", "runs/20261126-120000-fallos/faults.html")
+    expect(faults.get_by_role("link")).to_have_attribute("href", "runs/20261126-120000-fallos/faults.html?lang=es")
     expect(faults.get_by_role("checkbox")).to_have_count(0)
     expect(page.locator("#last-run")).to_have_text("No cumple")
 

@@ -1,6 +1,6 @@
 // The name, verdict, judged figures and report link of a run, as the headline and the run list show them.
 
-import { WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
+import { LANGUAGE, WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
 
 const VERDICTS = { ...WORDS, broken: _('Pérdidas, duplicados o descuadre'), failed: _('No se pudo hacer') };
 const FORMATS = { // by kind of requirement
@@ -26,7 +26,7 @@ export function describeFaults({ faults }) {
 }
 
 export function reportLink(run) {
-  const href = `runs/${encodeURIComponent(run.name)}/${run.kind === 'faults' ? 'faults' : 'report'}.html`;
+  const href = `runs/${encodeURIComponent(run.name)}/${run.kind === 'faults' ? 'faults' : 'report'}.html?lang=${LANGUAGE}`;
   return make('a', { href, 'aria-label': _('Informe de {name}', run) }, _('Informe'));
 }
 
