@@ -9,7 +9,7 @@ import redis
 
 from comun import causes, store
 from comun.causes import Cause
-from comun.i18n.language import _
+from comun.i18n.language import LANGUAGES, _, current
 from comun.store import entries
 from comun.text import clean, clean_lines
 
@@ -52,10 +52,13 @@ def read_report(client: redis.Redis) -> MonitoringReport | None:
     return entries.decode_single(store.MONITORING, entries.fetch_reply(client, "GET", store.MONITORING), _decode_report)
 
 
-def publish_refusal(client: redis.Redis, errors: str) -> None:
-    """Store, for LIFETIME seconds, why this host's targets file is not in force. Raises StoreUnavailable."""
+def publish_refusal(client: redis.Redis, errors: Mapping[str, str]) -> None:
+    """Store, for LIFETIME seconds, why this host's targets file is not in force. Raises StoreUnavailable.
+
+    `errors` has the text in each language.
+    """
     with store.translate_errors():
-        client.set(store.TARGETS_REFUSED, f"{socket.gethostname()}\n{errors}", ex=LIFETIME)
+        client.set(store.TARGETS_REFUSED, json.dumps({"host": socket.gethostname(), **errors}), ex=LIFETIME)
 
 
 def withdraw_refusal(client: redis.Redis) -> None:
@@ -66,8 +69,19 @@ def withdraw_refusal(client: redis.Redis) -> None:
 
 def read_refusal(client: redis.Redis) -> str:
     """Read the errors that keep an edit of the targets file from being applied, if any. Raises StoreUnavailable."""
-    host, _newline, errors = (entries.fetch_reply(client, "GET", store.TARGETS_REFUSED) or "").partition("\n")
-    return errors and clean_lines((errors if host == socket.gethostname() else f"{host}: {errors}")[:LONGEST_ERRORS])
+    return read_refusal_by_language(client).get(current(), "")
+
+
+def read_refusal_by_language(client: redis.Redis) -> dict[str, str]:
+    """Return what `read_refusal` gives in each language; nothing if no edit is refused. Raises StoreUnavailable."""
+    reply = entries.fetch_reply(client, "GET", store.TARGETS_REFUSED)
+    return entries.decode_single(store.TARGETS_REFUSED, reply, _decode_refusal) or {}
+
+
+def _decode_refusal(text: str) -> dict[str, str]:
+    fields = json.loads(text)
+    prefix = "" if fields["host"] == socket.gethostname() else f"{fields['host']}: "
+    return {language: clean_lines(f"{prefix}{fields[language]}"[:LONGEST_ERRORS]) for language in LANGUAGES}
 
 
 def list_notices(errors: str, versions: Mapping[str, str]) -> list[str]:

@@ -6,9 +6,10 @@ a subprocess, so that no code of the user's is loaded into it.
 
 import importlib
 import json
+import logging
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -18,8 +19,9 @@ from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from comun.config.targets import CeleryQueue, Targets
 from comun.errors import ConfigurationError
-from comun.i18n.language import _
+from comun.i18n.language import LANGUAGES, _, current, use_language
 from comun.installation import WORK_DIR, python_command
+from comun.reasons import describe_error
 from comun.text import clean
 from observatorio.watch import targets_file
 
@@ -57,6 +59,29 @@ def load_checked(
     if errors:
         raise ConfigurationError("\n".join(errors))
     return targets
+
+
+def translate_error(error: ConfigurationError | OSError, validate: Callable[[], object]) -> dict[str, str]:
+    """Return the text of an error in each language.
+
+    A file's errors are put together from many parsers' texts, so `validate` is repeated in each other language.
+    """
+    texts = dict.fromkeys(LANGUAGES, str(error))
+    warnings = logging.getLogger("comun.inputs.typed_file")
+    for language in LANGUAGES:
+        is_worded = language == current()
+        with use_language(language):
+            if isinstance(error, OSError):
+                texts[language] = describe_error(error)
+            elif not is_worded:
+                warnings.disabled = True  # the terminal has shown them already
+                try:
+                    validate()
+                except ConfigurationError as exc:
+                    texts[language] = str(exc)
+                finally:
+                    warnings.disabled = False
+    return texts
 
 
 def _find_broker_errors(targets: Targets, settings: Settings) -> Iterator[str]:

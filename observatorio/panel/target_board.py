@@ -98,7 +98,7 @@ class TargetBoard:
             first_entries,
             self.shares(first_entries, now),
             incidents,
-            monitoring.read_refusal(self._client),
+            monitoring.read_refusal_by_language(self._client),
             report.versions if (report := monitoring.read_report(self._client)) else {},
         )
 

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from comun.causes import Obstacle
+from comun.i18n.language import current
 from comun.store.monitoring import list_notices
 from observatorio.panel import responses
 from observatorio.panel.availability import Share
@@ -30,7 +31,7 @@ class Overview(NamedTuple):
     shown: Sequence[Entry] = ()
     shares: Sequence[Share] = ()
     incidents: Sequence[Incident] = ()
-    refusal: str = ""  # the errors in an edit of the targets file
+    refusal: Mapping[str, str] = {}  # the errors in an edit of the targets file, by language
     versions: Mapping[str, str] = {}  # of the processes' targets, if they differ
 
 
@@ -103,7 +104,7 @@ def build_summary(overview: Overview, now: float) -> responses.TargetSummary:
             "fresh": {"up": fresh["up"], "down": fresh["down"], "unknown": fresh["unknown"]},
             "items": build_rows(overview.shown, overview.shares, now),
             "idle_default": has_idle_default,
-            "notices": list_notices(overview.refusal, overview.versions),
+            "notices": list_notices(overview.refusal.get(current(), ""), overview.versions),
         },
         "incidents": {
             "open": len(list_open_incidents(overview.entries)),
