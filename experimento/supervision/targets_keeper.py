@@ -15,7 +15,7 @@ from comun.config.settings import Settings
 from comun.config.targets import NO_TARGETS, Targets
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.figures import count, list_names
-from comun.i18n.language import _, ngettext
+from comun.i18n.language import _, current, ngettext
 from comun.inputs import toml_reader, variables
 from comun.reasons import describe_error
 from comun.store import monitoring
@@ -61,7 +61,7 @@ class TargetsKeeper:
         self._seen = self._examined = files.read_signature(self._path)
         self._examined_at = self._clock()
         self.store_url = ""  # set before `start`: the embedded broker has no address yet
-        self._errors = ""
+        self._errors: dict[str, str] = {}  # by language
         self._held: _HeldEdit | None = None
         self._say: Callable[[str], object] = bool
         self._loop: Loop | None = None
@@ -72,7 +72,7 @@ class TargetsKeeper:
             if (leftover := self._read_leftover()) is None:
                 raise
             self._text, self.targets = leftover
-            self._errors = str(exc)
+            self._errors = self._translate(exc)
 
     @property
     def summary(self) -> str:
@@ -81,7 +81,7 @@ class TargetsKeeper:
 
     def get_errors(self) -> str:
         """Return why the file is not in force, or ""."""
-        return self._errors
+        return self._errors.get(current(), "")
 
     def list_variables(self) -> list[str]:
         """Return the names of the variables that the version in force mentions."""
@@ -101,7 +101,7 @@ class TargetsKeeper:
             say(_("Los cambios del archivo de destinos no se aplicarán: {why}", why=describe_error(exc)))
             return
         if self._errors:
-            say(monitoring.describe_refusal(self._errors))
+            say(monitoring.describe_refusal(self.get_errors()))
         self._loop = Loop("targets", lambda: self.poll(client), lambda: TICK).start()
 
     def stop(self) -> None:
@@ -152,9 +152,9 @@ class TargetsKeeper:
             if targets.version != self.targets.version:
                 files.replace(self._accepted, text)
         except (ConfigurationError, OSError) as exc:
-            errors = describe_error(exc) if isinstance(exc, OSError) else str(exc)
+            errors = self._translate(exc)
             if errors != self._errors:
-                self._say(monitoring.describe_refusal(errors))
+                self._say(monitoring.describe_refusal(errors[current()]))
             self._errors = errors
             return
         if self._errors or targets.version != self.targets.version:
@@ -163,7 +163,7 @@ class TargetsKeeper:
             self._say(notice)
         self._text = text
         self.targets = targets
-        self._errors = ""
+        self._errors = {}
         self._save_fallback()
 
     def _save_fallback(self) -> None:
@@ -182,6 +182,9 @@ class TargetsKeeper:
         return text, target_checks.load_checked(
             self._settings, functions=self._functions, text=text, is_accepted=path != self._path
         )
+
+    def _translate(self, error: ConfigurationError | OSError) -> dict[str, str]:
+        return target_checks.translate_error(error, lambda: self._validate(self._path))
 
     def _read_leftover(self) -> tuple[str, Targets] | None:
         with suppress(OSError, ConfigurationError):
