@@ -60,6 +60,7 @@ from experimento.workload.run import RunSpec, run_and_report
 )
 @common_options.out
 @localized.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
+@localized.option("--from-panel", is_flag=True, hidden=True)
 @localized.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
 @localized.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`: its requirements are allowed
 @localized.option("--until-stopped", is_flag=True, hidden=True)  # passed by `faults` for a repeated fault
@@ -79,6 +80,7 @@ def command(
     name: str,
     out: Path,
     told: Path | None,
+    from_panel: bool,
     clock_step: float | None,
     with_fault: bool,
     until_stopped: bool,
@@ -99,7 +101,7 @@ def command(
         clock_step=clock_step,
         until_stopped=until_stopped,
         connection_mode=choose_connection_mode(ctx, is_open=bool(arrival_option)),
-        is_from_panel=told is not None,
+        is_from_panel=from_panel,
     )
     done = run_and_report(spec, settings, out=out, name=name, told=told)
     records = done.attack.records

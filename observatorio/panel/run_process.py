@@ -177,7 +177,7 @@ class RunProcess:
         supervised = list_supervised_processes(self._settings.var_dir, self._settings.broker_url)
         with files.open_bytes(self._output, "wb") as output:
             process = subprocess.Popen(
-                _build_command("load", *arguments),
+                _build_command("load", "--from-panel", *arguments),
                 cwd=WORK_DIR,
                 env={**self._settings.environment(get_bare_environment()), **_build_language_variables()},
                 stdin=subprocess.DEVNULL,
