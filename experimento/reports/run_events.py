@@ -15,10 +15,11 @@ from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_store
 from experimento.runs.records import RequestOutcome
 from experimento.stats.formatting import format_duration
 
-MAX_LISTED = 10  # maximum timestamps listed per line
+MOST_IN_TEXT = 10  # timestamps per line; a page folds away the rest
 UNKNOWN = N_("no se sabe si terminó algún proceso de la suite: ni su supervisor ni su monitor dieron ese dato")
 OTHERS = N_("no se inyectó ningún fallo; la suite no vigila los procesos de este sistema")
 NONE = N_("nada: ningún proceso terminó y el broker contestó siempre")
+_NONE_DESPITE_OUTAGES = N_("ningún proceso terminó y el broker contestó siempre, pero el servicio tuvo cortes")
 _NONE_NOTED = N_("el monitor no anotó nada; sin supervisor, no se sabe si terminó algún proceso")
 
 _TEMPLATES = {
@@ -41,7 +42,7 @@ class EventSummary(NamedTuple):
     """One report line: a group of like events or outages, with their times."""
 
     text: str
-    at: Sequence[int] = ()  # microseconds; the first MAX_LISTED
+    at: Sequence[int] = ()  # microseconds
     lasted: Sequence[str] = ()  # formatted duration of each, if it has one
     more: int = 0  # occurrences that are not listed
 
@@ -58,18 +59,18 @@ class EventSummary(NamedTuple):
         return [text, ": ", join(", ", times), more] if times else text
 
 
-def summarize_events(summary: Summary) -> list[EventSummary]:
-    """Return one line per process and kind of event, followed by a line for the outages, if any."""
+def summarize_events(summary: Summary, most: int | None = MOST_IN_TEXT) -> list[EventSummary]:
+    """Return one line per process and kind of event, and a line for the outages. Each has `most` times, or all."""
     events = summary["events"]["list"]
     source = summary["events"]["source"]
-    lines = [
-        _describe_group(list(group)) for _, group in groupby(sorted(events, key=_make_group_key), key=_make_group_key)
-    ]
-    if not lines and "incidents" not in summary:
-        text = {None: UNKNOWN, "supervisor": NONE}.get(source, _NONE_NOTED)
-        text = OTHERS if "experiment" in summary["run"]["plan"] else text
-        lines = [EventSummary(_(text))]
-    return [*lines, *_describe_outages(summary)]
+    groups = groupby(sorted(events, key=_make_group_key), key=_make_group_key)
+    lines = [_describe_group(list(group), most) for _key, group in groups]
+    outages = list(_describe_outages(summary, most))
+    if lines or "incidents" in summary:
+        return [*lines, *outages]
+    text = {None: UNKNOWN, "supervisor": _NONE_DESPITE_OUTAGES if outages else NONE}.get(source, _NONE_NOTED)
+    text = OTHERS if "experiment" in summary["run"]["plan"] else text
+    return [EventSummary(_(text)), *outages]
 
 
 def format_time_of_day(microseconds: int) -> str:
@@ -82,17 +83,18 @@ def _make_group_key(event: EventEntry) -> tuple[str, int, int, str]:
     return event["name"], _ORDER.index(EventKind(event["kind"])), event["code"] or 0, event["detail"]
 
 
-def _describe_group(events: Sequence[EventEntry]) -> EventSummary:
+def _describe_group(events: Sequence[EventEntry], most: int | None) -> EventSummary:
     first = events[0]
     times = ngettext("una vez", "{n} veces", len(events), n=count(len(events)))
     exit_note = "" if first["code"] is None else f" ({describe_exit_code(first['code'])})"
     text = _(_TEMPLATES[EventKind(first["kind"])]).format(
         name=translate_stored(first["name"]), times=times, how=exit_note, detail=first["detail"]
     )
-    return EventSummary(text, [event["at"] for event in events[:MAX_LISTED]], more=max(0, len(events) - MAX_LISTED))
+    listed = [event["at"] for event in events[:most]]
+    return EventSummary(text, listed, more=len(events) - len(listed))
 
 
-def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
+def _describe_outages(summary: Summary, most: int | None) -> Iterator[EventSummary]:
     """Yield a line with the longest outages and the request outcomes of all outages."""
     service = summary["service"]
     number = summary["downtime"]["outages"]
@@ -111,7 +113,7 @@ def _describe_outages(summary: Summary) -> Iterator[EventSummary]:
     in_outages = service["total"] - service["good"] - summary["downtime"].get("unjudged", 0)
     failed_by_title[_("Aceptadas sin respuesta a tiempo")] = max(0, in_outages - sum(failed_by_title.values()))
     parts = ", ".join(f"{title.lower()} {count(requests)}" for title, requests in failed_by_title.items() if requests)
-    longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:MAX_LISTED]
+    longest = sorted(stretches, key=lambda outage: outage["from"] - outage["to"])[:most]
     listed_outages = sorted(longest, key=lambda outage: outage["from"])
     text = ngettext("un corte del servicio ({parts})", "{n} cortes del servicio ({parts})", number, n=count(number),
         parts=parts)  # fmt: skip

@@ -208,12 +208,15 @@ def _build_detection(summary: Summary) -> Section:
 
 def _build_timeline(summary: Summary) -> OnPage:
     title = _("Qué ocurrió entretanto")
-    events = [event.sentence for event in summarize_events(summary)]
+    lines = summarize_events(summary)
+    events = [line.sentence for line in lines]
+    uncut = [whole.sentence for line, whole in zip(lines, summarize_events(summary, None), strict=True) if line != whole]
+    folded = [Details(_("Mostrar más"), [Bullets(uncut)])] if uncut else []
     # The page draws each incident, so it lists only their mean times.
     means = describe_reliability(incidents) if (incidents := summary.get("incidents")) else []
     charts = [
         *run_page.build_time_charts(summary, get_service_target(summary)),
-        Section(title, [Bullets([*events, *map(_quote, means)])], anchor="events"),
+        Section(title, [Bullets([*events, *map(_quote, means)]), *folded], anchor="events"),
     ]
     return OnPage(
         [

@@ -395,7 +395,7 @@ class PanelStub:
             latency_ms={"p50": 7.1, "p90": 11.0, "p95": 16.4, "p99": 212.0},
             events=[
                 {**event, "at": event["at"] - ago, "text": describe_event(event)}
-                for ago in (0, step * 120)
+                for ago in ((0,) if step == 1 else (0, step * 120))
                 for event in self.state["events"]
             ],
         )

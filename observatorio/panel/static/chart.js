@@ -1,7 +1,7 @@
 // A target's answers over time, with its incidents and the suite's events. The call center's last five minutes come from
 // the state; everything else comes from /api/history.
 
-import { $, WORDS, _, at, count, day, get, lasting, make, minute, ngettext, serverNow, write } from './common.js';
+import { $, WORDS, _, at, count, day, fold, get, lasting, make, minute, reconcile, serverNow, write } from './common.js';
 import { keyOf, showReliability } from './incidents.js';
 import { CLASSES, makePlot, stack } from './plot.js';
 import { DEFAULT } from './target_labels.js';
@@ -20,9 +20,10 @@ export const SPANS = { // length, label, refresh interval and candidate tick int
   '30d': { length: 2592000, words: _('los últimos 30 días'), every: 300, marks: [259200, 432000, 864000] },
 };
 const AGAIN = 5; // retry delay after a failed request, in seconds
-const SHOWN = 6; // events that are listed below the chart; all are marked on it
+const SHOWN = 6; // events that are listed until the user expands the list; all are marked on the chart
 
 const sum = (counts) => counts.reduce((total, n) => total + n, 0);
+const eventKey = ({ at: when, text }) => `${when} ${text}`;
 
 /** Fills the elements of templates/panel_chart.html whose ids start with `prefix`. */
 export class Chart {
@@ -110,9 +111,10 @@ export class Chart {
     return { start: points[0]?.at ?? 0, step, ...Object.fromEntries(names.map((name) => [name, points.map((point) => point[name])])) };
   }
 
+  /** Return the span's events. The state has only the latest, but has them first. */
   events() {
-    const known = this.isLive ? this.state.events : this.view.history?.events ?? [];
-    return known.filter(({ at: when, kind }) => when >= this.start && (kind !== 'flip' || this.view.target === DEFAULT));
+    const byKey = new Map([...this.view.history?.events ?? [], ...this.state.events].map((event) => [eventKey(event), event]));
+    return [...byKey.values()].filter(({ at: when, kind }) => when >= this.start && (kind !== 'flip' || this.view.target === DEFAULT));
   }
 
   /** Return the span's incidents. The state has the latest version of the recent ones. */
@@ -150,12 +152,9 @@ export class Chart {
 
   showEvents() {
     const events = this.events().sort((one, other) => other.at - one.at);
-    const rows = events.slice(0, SHOWN).map(({ at: when, kind, text }) =>
-      make('li', { 'data-kind': kind }, make('time', {}, this.moment(when)), ` ${text}`));
-    const n = events.length - SHOWN;
-    const more = ngettext('y {n} más, señalado en la gráfica', 'y {n} más, señalados en la gráfica', n, { n: count(n) });
-    if (n > 0) rows.push(make('li', { class: 'more' }, more));
-    this.$('events').replaceChildren(...rows);
+    const shown = fold(events, SHOWN, this.$('all-events'), () => this.showEvents(), _('Mostrar los {n}', { n: count(events.length) }));
+    reconcile(this.$('events'), shown, eventKey, ({ kind, text }) => make('li', { 'data-kind': kind }, make('time'), ` ${text}`),
+      (row, { at: when }) => write(row.firstChild, this.moment(when)));
   }
 }
 

@@ -118,6 +118,18 @@ export function reconcile(parent, items, keyOf, create, update = () => {}) {
   if (parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
+/** Return the first `shown` items, or all once the user has pressed `button`, which then calls `redraw`. */
+export function fold(items, shown, button, redraw, label = _('Mostrar más')) {
+  const isExpanded = button.getAttribute('aria-expanded') === 'true';
+  button.hidden = items.length <= shown;
+  write(button, isExpanded ? _('Mostrar menos') : label);
+  button.onclick = () => {
+    button.setAttribute('aria-expanded', !isExpanded);
+    redraw();
+  };
+  return isExpanded ? items : items.slice(0, shown);
+}
+
 /** Return a list item for a line of logs.txt, with its timestamp in an element of its own. */
 export function logLine(line) {
   const cut = line.indexOf('] - ') + 1;

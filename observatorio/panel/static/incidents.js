@@ -1,26 +1,37 @@
 // Tables of incidents with their cause and three times, and a target's MTTR and MTBF.
 
-import { $, WORDS, _, count, lasting, make, mark, precisely, reconcile, serverNow, write } from './common.js';
+import { $, WORDS, _, count, fold, get, lasting, make, mark, precisely, reconcile, serverNow, write } from './common.js';
 import { nameOf } from './target_labels.js';
 
 const SHOWN = 5; // incidents listed until the user expands the list
+const MOST = 1000; // that the store keeps
+const EVERY_MS = 10_000;
 
 export const keyOf = ({ target, first_failure: first }) => `${first} ${target}`;
 const seconds = (amount) => lasting(amount * 1000);
 
+const stored = new Map(); // by prefix: {query, incidents, due}
+
+/** Return the latest incidents and, while their table is expanded, the older ones that /api/incidents has. */
+export function withOlder(prefix, latest, filter = {}) {
+  if ($(`${prefix}all-incidents`).getAttribute('aria-expanded') !== 'true') return latest;
+  const query = `${new URLSearchParams({ ...filter, limit: MOST })}`;
+  if (stored.get(prefix)?.query !== query) stored.set(prefix, { query, incidents: [], due: 0 });
+  const older = stored.get(prefix);
+  if (performance.now() >= older.due) {
+    older.due = performance.now() + EVERY_MS;
+    get(`api/incidents?${query}`).then(([, { incidents = older.incidents }]) => Object.assign(older, { incidents }));
+  }
+  const keys = new Set(latest.map(keyOf));
+  return [...latest, ...older.incidents.filter((incident) => !keys.has(keyOf(incident)))];
+}
+
 /** Fill the incident table whose ids start with `prefix`. `isOutdated` takes a target's name. */
 export function showIncidents(prefix, incidents, isOutdated) {
-  const [body, more] = [$(`${prefix}incidents`), $(`${prefix}all-incidents`)];
+  const body = $(`${prefix}incidents`);
   body.parentElement.hidden = !incidents.length;
   $(`${prefix}no-incidents`).hidden = incidents.length > 0;
-  const isExpanded = more.getAttribute('aria-expanded') === 'true';
-  more.hidden = incidents.length <= SHOWN;
-  write(more, isExpanded ? _('Mostrar menos') : _('Mostrar más'));
-  more.onclick = () => {
-    more.setAttribute('aria-expanded', !isExpanded);
-    showIncidents(prefix, incidents, isOutdated);
-  };
-  const shown = isExpanded ? incidents : incidents.slice(0, SHOWN);
+  const shown = fold(incidents, SHOWN, $(`${prefix}all-incidents`), () => showIncidents(prefix, incidents, isOutdated));
   reconcile(body, shown, keyOf, makeRow, (row, incident) => updateRow(row, incident, isOutdated(incident.target)));
 }
 

@@ -7,7 +7,7 @@ import { $, WORDS, _, ago, count, get, ngettext, server, serverNow, write } from
 import { showPath } from './flow.js';
 import { showEvidence } from './headline.js';
 import { refreshHistory, showHistory } from './history.js';
-import { showIncidents } from './incidents.js';
+import { showIncidents, withOlder } from './incidents.js';
 import { refreshRuns } from './runs.js';
 import { refreshTarget, showTarget } from './target.js';
 import { countTargets, hasNamedTargets, isLive, isOutdated, isWatching, statusOf } from './target_labels.js';
@@ -42,7 +42,7 @@ function show(state) {
   showEvidence(state);
   showTargets(state);
   showPath(state);
-  showIncidents('', state.incidents.items, (name) => {
+  showIncidents('', withOlder('', state.incidents.items), (name) => {
     const target = state.targets.items.find((row) => row.name === name);
     return target ? isOutdated(target, state) : !isWatching(state);
   });

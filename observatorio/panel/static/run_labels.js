@@ -37,7 +37,9 @@ export function judgedFigures({ requirements, faults }, most) {
   const ofFaults = [...unexplained.map(({ name, verdict }) => ({ text: name, verdict })), ...own];
   const all = [...requirements, ...ofFaults].sort((one, other) => SEVERITY.indexOf(one.verdict) - SEVERITY.indexOf(other.verdict));
   if (all.length <= most) return all.map(figure);
-  return [...all.slice(0, most - 1).map(figure), make('li', { class: 'note' }, _('y {n} más', { n: count(all.length - most + 1) }))];
+  const rest = all.slice(most - 1).map(figure);
+  const summary = make('summary', {}, _('y {n} más', { n: count(rest.length) }));
+  return [...all.slice(0, most - 1).map(figure), make('li', {}, make('details', { class: 'more' }, summary, make('ul', {}, ...rest)))];
 }
 
 function figure({ text, kind, verdict, observed }) {

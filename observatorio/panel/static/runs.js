@@ -1,6 +1,6 @@
 // Runs: list them with their reports, mark two for comparison, and start, follow or stop a load run.
 
-import { $, _, at, count, day, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
+import { $, _, at, count, day, fold, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
 import { describeFaults, describeVerdict, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
@@ -13,7 +13,7 @@ const SHOWN = 8; // runs listed until the user expands the list
 const MOST_FIGURES = 4; // per run
 const JSON_TYPE = { 'Content-Type': 'application/json' };
 
-const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, all: false, silent: false };
+const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, silent: false };
 
 // ---- requests -----------------------------------------------------------------------------------------------------
 
@@ -65,10 +65,14 @@ function show({ runs, current, refusal }) {
     if (held) $('runs').querySelector(`[aria-label="${CSS.escape(held)}"]`)?.focus(); // keep keyboard focus
   }
   known.drawn = drawn;
-  write($('all-runs'), _('Mostrar las {n}', { n: count(runs.length) }));
-  $('all-runs').hidden = known.all || runs.length <= SHOWN;
-  [...$('runs').children].forEach((row, place) => { row.hidden = !known.all && place >= SHOWN; });
+  foldRuns();
   showMarked();
+}
+
+function foldRuns() {
+  const rows = [...$('runs').children];
+  const shown = fold(rows, SHOWN, $('all-runs'), foldRuns, _('Mostrar las {n}', { n: count(rows.length) }));
+  for (const row of rows) row.hidden = !shown.includes(row);
 }
 
 function showCurrent(current, isGoing) {
@@ -145,10 +149,6 @@ $('start').addEventListener('submit', (event) => {
   act('api/runs', { threads: threads.valueAsNumber, requests: requests.valueAsNumber, name: name.value });
 });
 $('stop').addEventListener('click', () => act(`api/runs/${known.current.id}/stop`, {}));
-$('all-runs').addEventListener('click', () => {
-  Object.assign(known, { all: true, asked: -Infinity });
-  refreshRuns();
-});
 $('compare').addEventListener('click', () => {
   const marked = known.runs.filter(({ name }) => known.marked.includes(name)).reverse(); // the older one first
   compare(...marked.map((run) => ({ name: run.name, label: [shortName(run), run.started && moment(run.started, serverNow())].filter(Boolean).join(' · ') })));

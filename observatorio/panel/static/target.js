@@ -5,7 +5,7 @@ import { Budget } from './budget.js';
 import { Chart } from './chart.js';
 import { showChecks } from './checks.js';
 import { $, _, get, LANGUAGE, mark, write } from './common.js';
-import { showIncidents } from './incidents.js';
+import { showIncidents, withOlder } from './incidents.js';
 import { addressOf, explain, isOutdated, nameOf, statusOf } from './target_labels.js';
 import { openTrail } from './trail.js';
 import { windowRow } from './windows.js';
@@ -53,7 +53,7 @@ function showCauses(target, known) {
   const [cause, note] = explain(target, known);
   write($('target-cause'), cause);
   write($('target-note'), note);
-  showIncidents('target-', target.incidents, () => isOutdated(target, known));
+  showIncidents('target-', withOlder('target-', target.incidents, { target: target.name }), () => isOutdated(target, known));
 }
 
 function show(target) {

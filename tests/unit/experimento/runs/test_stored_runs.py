@@ -21,7 +21,7 @@ from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records, run_folder, stored_messages, trails
 from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.workload.client import classify_error
-from observatorio.panel.runs import Runs
+from observatorio.panel.runs import REPORT, Runs, read_file
 from tests.support import releases
 from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_EDITS, WITH_OWN_FAULTS, WITH_RESPONSES
 
@@ -160,7 +160,7 @@ def test_the_panel_lists_and_serves_a_run_with_an_accented_name(tmp_path):
     (listed,) = runs.latest()
     assert unicodedata.normalize("NFC", listed["name"]).endswith("-campaña")
     judge_folder(runs.folder(listed["name"]), ())
-    assert b"<html" in runs.report(listed["name"])
+    assert b"<html" in read_file(runs.folder(listed["name"]) / REPORT)
 
 
 @pytest.mark.parametrize("name", ["campaña", "campan\u0303a", "負荷", "ñ" * 64])
