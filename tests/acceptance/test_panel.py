@@ -365,7 +365,9 @@ def test_two_marked_runs_are_compared_and_a_third_takes_the_place_of_the_first(s
     compare.click()
     expect(page.locator("#comparison-warnings")).to_contain_text(f"{stub.runs[2]['name']}, {stub.runs[1]['name']}")
     page.get_by_role("button", name="Comparar de todos modos").click()
-    expect(page.locator("#comparison-result")).to_have_text("1 de 4 cifras difiere más de lo que explica el muestreo")
+    expect(page.locator("#comparison-result")).to_have_text(
+        "El veredicto es «No cumple» en A, y «No concluyente» en B. Algunos tiempos son más largos en B."
+    )
     expect(page.locator("#comparison-a")).to_contain_text("pico")
     expect(page.locator("#comparison-main tr")).to_have_count(4)  # with the p95, which changed
     expect(page.locator("#comparison-main tr").nth(2).locator("td")).to_have_text(["212\u00a0ms", "∞"])

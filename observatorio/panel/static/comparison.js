@@ -1,6 +1,7 @@
 // The comparison of two runs: a table of the main figures, a chart of the latency percentiles, and every figure on request.
 
-import { $, _, count, get, lasting, make, mark, ngettext, percent, twoDecimals, write } from './common.js';
+import { $, _, get, lasting, make, mark, percent, twoDecimals, write } from './common.js';
+import { describeVerdict } from './run_labels.js';
 
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different conditions
 const CHANGES = { // [status that sets the colour and icon, label]
@@ -14,7 +15,7 @@ const MOST_CHANGES = 4; // other figures that join the main table because they c
 
 let request = null; // the latest request; responses to earlier ones are discarded
 
-/** Compare two runs, given as {name, label}. */
+/** Compare two runs, each a row of /api/runs with a `label`. */
 export async function compare(a, b, anyway = 0) {
   const mine = request = { a, b };
   write($('comparison-a'), a.label);
@@ -23,18 +24,37 @@ export async function compare(a, b, anyway = 0) {
   if (!$('comparison').open) $('comparison').showModal();
   const [response, body] = await get(`api/comparison?${new URLSearchParams({ a: a.name, b: b.name, anyway })}`);
   if (mine !== request) return;
-  if (response.ok) show(body, ...conclusion(body));
-  else show({ figures: [], warnings: [] }, 'refused', body.detail ?? body.title);
+  if (response.ok) {
+    const [status, sentence] = conclusion(body);
+    show(body, status, `${compareVerdicts(a, b)} ${sentence}`);
+  } else {
+    show({ figures: [], warnings: [] }, 'refused', body.detail ?? body.title);
+  }
 }
 
 const hasChanged = ({ change }) => change !== 'none' && change !== 'unknown';
 
-function conclusion({ exit, figures, conclusion: sentence }) {
-  if (!figures.length) return ['silent', exit === INCOMPARABLE ? _('No son comparables') : sentence || _('No se pudieron comparar')];
-  const n = figures.filter(hasChanged).length;
-  if (!n) return [exit ? 'silent' : 'same', sentence];
-  return ['shifted', ngettext('{n} de {all} cifras difiere más de lo que explica el muestreo',
-    '{n} de {all} cifras difieren más de lo que explica el muestreo', n, { n: count(n), all: count(figures.length) })];
+function compareVerdicts(...runs) {
+  const [a, b] = runs.map((run) => describeVerdict(run) ?? _('Sin juzgar'));
+  return a === b ? _('Veredicto de las dos: «{a}».', { a }) : _('El veredicto es «{a}» en A, y «{b}» en B.', { a, b });
+}
+
+/** Return the status of a comparison, and what differs in plain words. */
+function conclusion({ exit, figures }) {
+  if (exit === INCOMPARABLE) return ['silent', _('Sus cifras no se comparan, porque no se hicieron en las mismas condiciones.')];
+  if (!figures.length) return ['silent', _('Sus cifras no se pudieron comparar.')];
+  const changed = figures.filter(hasChanged);
+  if (!changed.length && exit) return ['silent', _('No se ve ninguna diferencia, pero faltan datos para descartarla.')];
+  if (!changed.length) return ['same', _('No se ve ninguna diferencia entre ellas.')];
+  const shares = changed.filter(({ rank }) => !rank).map((figure) =>
+    _('{title}: {a} en A, y {b} en B.', { title: figure.title, a: amount(figure, figure.before), b: amount(figure, figure.after) }));
+  const isSlower = changed.filter(({ rank }) => rank).map(({ before, after }) => (after ?? Infinity) > (before ?? Infinity));
+  return ['shifted', [...shares, ...(isSlower.length ? [compareTimes(isSlower)] : [])].join(' ')];
+}
+
+function compareTimes(isSlower) {
+  if (isSlower.every(Boolean)) return _('Algunos tiempos son más largos en B.');
+  return isSlower.includes(true) ? _('Unos tiempos son más largos en B, y otros más cortos.') : _('Algunos tiempos son más cortos en B.');
 }
 
 function show({ exit, figures, warnings, scope = '' }, status, text) {

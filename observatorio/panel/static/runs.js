@@ -151,5 +151,5 @@ $('start').addEventListener('submit', (event) => {
 $('stop').addEventListener('click', () => act(`api/runs/${known.current.id}/stop`, {}));
 $('compare').addEventListener('click', () => {
   const marked = known.runs.filter(({ name }) => known.marked.includes(name)).reverse(); // the older one first
-  compare(...marked.map((run) => ({ name: run.name, label: [shortName(run), run.started && moment(run.started, serverNow())].filter(Boolean).join(' · ') })));
+  compare(...marked.map((run) => ({ ...run, label: [shortName(run), run.started && moment(run.started, serverNow())].filter(Boolean).join(' · ') })));
 });
