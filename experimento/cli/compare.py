@@ -148,7 +148,8 @@ def command(
     if denied := [run.name for run in all_runs if records.is_denied(run.records)]:
         raise AccessDenied(_("Se denegaron todas las peticiones (401 o 403) en: {names}.", names=", ".join(denied)))
     if blocking := _report_differences(comparisons) - allowed:
-        _suggest_overrides(blocking)
+        if form != "json":  # the panel shows these messages, and has a button instead of options
+            _suggest_overrides(blocking)
         return Exit.INCOMPARABLE
     is_cut = _warn_abandoned(all_runs)
     _warn_partly_read(all_runs)
