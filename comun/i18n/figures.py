@@ -42,6 +42,14 @@ def percent(share: float | None, digits: int = 2) -> str:
     )
 
 
+def round_share(good: float, total: int, targets: Iterable[float] = (0.99,)) -> float:
+    """Round a share for `percent` as `test_monitor.py` does: to the nearest 0.01 %, but not up to a target or 100 %."""
+    exact = good / total
+    rounded = round(round(100 * good / total, 2) / 100, 4)
+    would_reach_limit = any(exact < round(limit, 12) <= rounded for limit in (*targets, 1))
+    return exact if would_reach_limit else rounded
+
+
 def _to_builtin(value: float) -> float:
     """Convert NumPy's numbers, which JSON cannot hold."""
     return value if isinstance(value, int) else float(value)

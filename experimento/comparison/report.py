@@ -4,7 +4,7 @@ import json
 from collections.abc import Callable, Sequence
 from math import inf, isfinite, isnan
 
-from comun.i18n.figures import THIN, count, decimal, percent
+from comun.i18n.figures import THIN, count, decimal, percent, round_share
 from comun.i18n.language import N_, _, ngettext
 from experimento.comparison.repetition import Key
 from experimento.comparison.two_runs import Change, Figure, find_stand_ins, find_undecided
@@ -216,7 +216,10 @@ def label_figure(key: Key, request: str = "") -> Text:
 
 
 def format_value(key: Key, figure: float) -> str:
-    return percent(figure) if key[1] is None else format_duration(figure) if isfinite(figure) else "∞"
+    subject, rank = key
+    if rank is None:
+        return percent(round_share(figure, 1) if subject == "service" else figure)
+    return format_duration(figure) if isfinite(figure) else "∞"
 
 
 def _build_table(figures: Sequence[Figure], interval_title: str, align: str) -> Table:

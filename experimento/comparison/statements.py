@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from statistics import fmean
 
-from comun.i18n.figures import count, percent
+from comun.i18n.figures import count, percent, round_share
 from comun.i18n.language import N_, _, ngettext
 from experimento.comparison.gains import Gain, Obstacle, list_detections, list_outage_times, select_exposed
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side
@@ -152,7 +152,7 @@ def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[st
     has_answers = bool(judged.summary["reported"])
     good = judged.measures.served & judged.measures.available if has_answers else judged.measures.served
     sample = good[select_exposed(judged)] if judged.holds else good
-    share = format_share(int(sample.sum()), len(sample))
+    share = format_share(int(sample.sum()), len(sample), is_served=not has_answers)
     what = _("las peticiones con «Disponible» a tiempo") if has_answers else _("las peticiones servidas")
     sentence = (
         N_("Durante el fallo, {what} fueron {share}.") if judged.holds else N_("En total, {what} fueron {share}.")
@@ -173,7 +173,9 @@ def state_whole_share(test: JudgedSides) -> str:
         )
     else:
         sentence = N_("En estas ejecuciones, las peticiones servidas fueron {before} antes y {after} después.")
-    before, after = (format_share(sum(map(test.count_good, side)), count_requests(side)) for side in test.sides)
+    before, after = (
+        format_share(sum(map(test.count_good, side)), count_requests(side), is_served=True) for side in test.sides
+    )
     return _(sentence, before=before, after=after)
 
 
@@ -217,7 +219,8 @@ def count_requests(side: Side) -> int:
     return sum(judged.requests for judged in side)
 
 
-def format_share(part: int, total: int) -> str:
+def format_share(part: int, total: int, *, is_served: bool = False) -> str:
+    """Format a share with its counts. That of the served requests is rounded as in a report."""
     if not total:
         return "—"
-    return f"{percent(part / total)} ({format_of_total(part, total)})"
+    return f"{percent(round_share(part, total) if is_served else part / total)} ({format_of_total(part, total)})"

@@ -63,7 +63,10 @@ def _build_share_row(test: JudgedSides, subject: Literal["service", "reported"])
         if not share or share["good"] is None:
             return "—"
         has_room_for_counts = len(test.before) == 1
-        return format_share(share["good"], share["total"]) if has_room_for_counts else percent(share["ratio"])
+        is_served = subject == "service"
+        if has_room_for_counts:
+            return format_share(share["good"], share["total"], is_served=is_served)
+        return percent(wording.round_service_ratio(judged.summary) if is_served else share["ratio"])
 
     return _build_row(report.label_figure((subject, None)), test, format_cell)
 

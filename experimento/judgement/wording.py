@@ -6,7 +6,7 @@ from math import ceil
 from typing import Any
 
 from comun.http.body import BODY_LIMIT
-from comun.i18n.figures import count, decimal, percent
+from comun.i18n.figures import count, decimal, percent, round_share
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import Hop, Status
 from experimento.exits import Exit
@@ -25,7 +25,6 @@ from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
-from experimento.stats.formatting import round_share
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
 from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict

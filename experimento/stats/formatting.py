@@ -1,7 +1,5 @@
 """Format measured durations and shares for verdict reasons and reports."""
 
-from collections.abc import Iterable
-
 from comun.i18n.figures import THIN, decimal
 from comun.i18n.language import joined
 
@@ -30,11 +28,3 @@ def _format_significant(value: float) -> str:
     size = abs(value)
     places = 0 if size >= 99.95 or value == int(value) else 1 if size >= 9.995 else 2
     return decimal(value, places)
-
-
-def round_share(good: float, total: int, targets: Iterable[float] = (0.99,)) -> float:
-    """Round a share for `percent` as `test_monitor.py` does: to the nearest 0.01 %, but not up to a target or 100 %."""
-    exact = good / total
-    rounded = round(round(100 * good / total, 2) / 100, 4)
-    would_reach_limit = any(exact < round(limit, 12) <= rounded for limit in (*targets, 1))
-    return exact if would_reach_limit else rounded

@@ -3,11 +3,11 @@
 from collections import deque
 from collections.abc import Iterable
 
-from comun.i18n.figures import count, percent
+from comun.i18n.figures import count, percent, round_share
 from comun.i18n.language import _
 from experimento.runs.latency import pick_percentile
 from experimento.runs.records import Record, RequestOutcome
-from experimento.stats.formatting import format_duration, round_share
+from experimento.stats.formatting import format_duration
 
 _RECENT = 2_000  # latencies that the live p99 is taken from
 _WINDOW = 3_000_000  # microseconds that the live rate is taken over

@@ -13,6 +13,7 @@ from comun.checks import Check
 from comun.config.settings import Settings
 from comun.config.targets import DEFAULT
 from comun.errors import StoreUnavailable
+from comun.i18n.figures import round_share
 from comun.i18n.language import _
 from comun.ids import get_key, requested_at
 from comun.messages import DEADLINE, Status
@@ -20,7 +21,6 @@ from comun.middleware import allow_parameters
 from comun.store.outbox import Outbox
 from observatorio.counters.call_center import RECENT, CounterStore
 from observatorio.panel import badges, history, pages, query, targets_api
-from observatorio.panel.availability import Share
 from observatorio.panel.metrics import TargetCollector
 from observatorio.panel.openapi import get_document
 from observatorio.panel.panel import Panel
@@ -155,7 +155,7 @@ def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> 
         return jsonify(badges.render_shields(*_read_badge(sources, board)))
 
 
-def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, str]:
+def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, float | None, str, str]:
     """Return the name of the requested window, its availability, its verdict and whose availability it is.
 
     Without parameters, it is the monitor's own, unless the call center is a real component: then it is that one's.
@@ -169,9 +169,11 @@ def _read_badge(sources: Sources, board: TargetBoard) -> tuple[str, Share, str, 
     figures, _sample = board.measured(target, now + 1 - length, now + 1, now)
     if metric == "reported" or (metric is None and (requested or not target.is_simulated)):
         is_met = (figures.reported.ratio or 0) >= target.objective
-        return name, figures.reported, "met" if is_met else "not_met", _name_subject(target)
+        return name, figures.reported.ratio, "met" if is_met else "not_met", _name_subject(target)
     subject = _("monitor") if metric or board.named else ""
-    return name, figures.service, board.judge_service(target, now + 1 - length, now + 1, now, sources.target), subject
+    service = figures.service
+    served = round_share(service.good, service.total, [sources.target]) if service.total else None
+    return name, served, board.judge_service(target, now + 1 - length, now + 1, now, sources.target), subject
 
 
 def _name_subject(target: WatchedTarget) -> str:

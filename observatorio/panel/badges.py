@@ -5,7 +5,6 @@ from html import escape
 from comun.i18n.figures import THIN, percent
 from comun.i18n.language import _
 from observatorio.panel import responses
-from observatorio.panel.availability import Share
 
 CHARACTER = 6.2  # average character width in pixels of 11 px Verdana; textLength fits the text to it
 COLOURS = {"met": "#2a7f3f", "inconclusive": "#8a6100", "not_met": "#b3261e", "none": "#6b7280"}
@@ -24,24 +23,24 @@ SVG = """\
 """
 
 
-def build_labels(window: str, share: Share, subject: str = "") -> tuple[str, str]:
+def build_labels(window: str, ratio: float | None, subject: str = "") -> tuple[str, str]:
     """Return a badge's label and message. `subject` says whose availability it is."""
     label = _("disponibilidad {window}", window=window)
     label = f"{subject} · {label}" if subject else label
-    if share.ratio is None:
+    if ratio is None:
         return label, _("sin datos")
-    return label, percent(share.ratio).replace(THIN, " ")  # Verdana has no narrow space
+    return label, percent(ratio).replace(THIN, " ")  # Verdana has no narrow space
 
 
-def render_svg(window: str, share: Share, verdict: str, subject: str = "") -> str:
-    label, message = build_labels(window, share, subject)
+def render_svg(window: str, ratio: float | None, verdict: str, subject: str = "") -> str:
+    label, message = build_labels(window, ratio, subject)
     label_length = round(len(label) * CHARACTER)
     message_length = round(len(message) * CHARACTER)
     left = label_length + 12
     return SVG.format(
         width=left + message_length + 12,
         inner=left - 3,
-        colour=COLOURS[verdict if share.total else "none"],
+        colour=COLOURS["none" if ratio is None else verdict],
         label=escape(label),
         message=escape(message),
         label_length=label_length,
@@ -50,8 +49,8 @@ def render_svg(window: str, share: Share, verdict: str, subject: str = "") -> st
     )
 
 
-def render_shields(window: str, share: Share, verdict: str, subject: str = "") -> responses.Shields:
+def render_shields(window: str, ratio: float | None, verdict: str, subject: str = "") -> responses.Shields:
     """Return the JSON described at https://shields.io/badges/endpoint-badge."""
-    label, message = build_labels(window, share, subject)
-    colour = SHIELDS[verdict if share.total else "none"]
+    label, message = build_labels(window, ratio, subject)
+    colour = SHIELDS["none" if ratio is None else verdict]
     return {"schemaVersion": 1, "label": label, "message": message, "color": colour}

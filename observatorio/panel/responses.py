@@ -508,6 +508,7 @@ class JudgedRequirement(TypedDict):
     kind: Annotated[str, Keywords(enum=REQUIREMENT_KINDS)] | None
     verdict: Verdict | None
     observed: Amount | None
+    service_target: Ratio | None  # the share that a requirement on `service` asks for
 
 
 class JudgedFault(TypedDict):

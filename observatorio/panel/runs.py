@@ -171,6 +171,7 @@ def _list_requirements(document: Mapping[str, Any], *, is_unjudged: bool = False
             "kind": item["kind"] if item.get("kind") in REQUIREMENT_KINDS else None,
             "verdict": _as_verdict(item.get("verdict")),
             "observed": _read_observed(item, is_unjudged=is_unjudged),
+            "service_target": _as_number(item.get("target"), 1) if item.get("subject") == "service" else None,
         }
         for item in _as_mappings(document.get("requirements"))
         if (text := _as_text(item.get("text")))

@@ -20,7 +20,6 @@ from comun.ids import new_id
 from comun.messages import Hop, Status
 from comun.middleware import wrap_wsgi
 from observatorio.panel import badges, pages
-from observatorio.panel.availability import Share
 from observatorio.panel.panel_state import STATIONS
 from observatorio.panel.run_process import BUSY
 from observatorio.watch.targets.events import describe_event, make_event
@@ -314,7 +313,7 @@ class PanelStub:
         app.get("/api/targets")(self._targets)
         app.get("/api/targets/<name>")(self._target)
         app.get("/api/incidents", endpoint="incidents")(lambda: jsonify(reliability=self._reliability()))
-        badge = badges.render_svg("24h", Share(97, 100), "not_met")
+        badge = badges.render_svg("24h", 0.97, "not_met")
         app.get("/badge/availability.svg", endpoint="badge")(lambda: Response(badge, mimetype="image/svg+xml"))
         app.get("/api/history")(self._history)
         app.get("/api/budget", endpoint="budget")(lambda: jsonify(self.budget))

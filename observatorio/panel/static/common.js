@@ -65,9 +65,16 @@ export const moment = (seconds, now) => (date(seconds) === date(now) ? '' : `${d
 export const precisely = (seconds, now) => moment(seconds, now) + fraction(seconds).slice(0, 2);
 export const exactly = (seconds) => at(seconds) + fraction(seconds);
 export const percent = (value) => (value == null ? '—' : measured(value));
+const hundredths = new Intl.NumberFormat('en', { maximumFractionDigits: 2, roundingMode: 'halfEven' });
+/** A served share, as `round_share` gives it to a report: to the nearest 0.01 %, but not up to its target or to 100 %. */
+export function served(value, target = server.target) {
+  const rounded = Math.round(hundredths.format((100 * value).toFixed(20)) * 100) / 1e4;
+  return percent(value == null || [target, 1].some((limit) => value < limit && limit <= rounded) ? value : rounded);
+}
 export const between = (low, high) => _('{low} a {high}', { low: percent(low).replace(/\s*%/, ''), high: percent(high) });
 export const count = (value) => (value == null ? '—' : integer(value));
-export const server = { offset: 0 }; // seconds by which the server's clock is ahead of the browser's
+// The seconds by which the server's clock is ahead of the browser's, and the availability that it requires.
+export const server = { offset: 0, target: 0.99 };
 export const serverNow = () => Date.now() / 1000 + server.offset;
 
 const UNITS = [ // [threshold in ms, unit size in ms, unit name]

@@ -1,6 +1,6 @@
 // The comparison of two runs: a table of the main figures, a chart of the latency percentiles, and every figure on request.
 
-import { $, _, get, lasting, make, mark, percent, twoDecimals, write } from './common.js';
+import { $, _, get, lasting, make, mark, percent, served, twoDecimals, write } from './common.js';
 import { describeVerdict } from './run_labels.js';
 
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different conditions
@@ -73,7 +73,11 @@ function show({ exit, figures, warnings, scope = '' }, status, text) {
   drawChart(latency);
 }
 
-const amount = ({ rank }, value) => (value == null ? '∞' : rank ? lasting(value / 1000) : percent(value));
+function amount({ subject, rank }, value) {
+  if (value == null) return '∞';
+  if (rank) return lasting(value / 1000);
+  return subject === 'service' ? served(value) : percent(value);
+}
 
 function row(figure) {
   const [status, words] = CHANGES[figure.change];

@@ -1,7 +1,7 @@
 // The headline: the last run's verdict, and the evidence that continuous monitoring has collected.
 
 import { SPANS } from './chart.js';
-import { $, WORDS, _, ago, count, lasting, mark, ngettext, percent, serverNow, share, write } from './common.js';
+import { $, WORDS, _, ago, count, lasting, mark, ngettext, served, serverNow, share, write } from './common.js';
 import { describeFaults, describeVerdict, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
 import { isLive } from './target_labels.js';
 import { drawInterval, windowRow } from './windows.js';
@@ -35,7 +35,7 @@ export function showEvidence(state) {
   const { broker, requirement: { metric, target, verdict, window, least }, windows } = state;
   const got = windows.find((each) => each.window === window)?.[metric];
   const asked = { target: share(target), window: SPANS[window].words };
-  const figures = { ...asked, got: percent(got?.ratio), n: count(got?.total) };
+  const figures = { ...asked, got: served(got?.ratio), n: count(got?.total) };
   if (!isLive(state)) mark($('verdict'), 'silent', WORDS.outdated);
   else if (verdict === 'inconclusive') mark($('verdict'), 'in_flight', _('Reuniendo evidencia'));
   else mark($('verdict'), verdict);

@@ -64,6 +64,7 @@ async function poll() {
   if (state) {
     live.state = withoutIdleDefault(state);
     server.offset = state.now - Date.now() / 1000;
+    server.target = state.requirement.target;
   }
   live.state.isLost = false;
   show(live.state); // also when unchanged: ages advance, and a paused list may be free to update

@@ -1,6 +1,6 @@
 // The name, verdict, judged figures and report link of a run, as the headline and the run list show them.
 
-import { LANGUAGE, WORDS, _, count, lasting, make, ngettext, percent, twoDecimals } from './common.js';
+import { LANGUAGE, WORDS, _, count, lasting, make, ngettext, percent, served, twoDecimals } from './common.js';
 
 const VERDICTS = { ...WORDS, broken: _('Pérdidas, duplicados o descuadre'), failed: _('No se pudo hacer') };
 const FORMATS = { // by kind of requirement
@@ -42,9 +42,9 @@ export function judgedFigures({ requirements, faults }, most) {
   return [...all.slice(0, most - 1).map(figure), make('li', {}, make('details', { class: 'more' }, summary, make('ul', {}, ...rest)))];
 }
 
-function figure({ text, kind, verdict, observed }) {
+function figure({ text, kind, verdict, observed, service_target: target }) {
   const item = make('li', { class: 'mark', 'data-status': statusOf(verdict) }, make('code', {}, text));
-  if (kind && observed != null) item.append(' → ', make('b', {}, FORMATS[kind](observed)));
+  if (kind && observed != null) item.append(' → ', make('b', {}, target ? served(observed, target) : FORMATS[kind](observed)));
   item.append(make('span', { class: 'unseen' }, ` (${VERDICTS[verdict] ?? _('Sin juzgar')})`));
   return item;
 }
