@@ -124,7 +124,7 @@ def build_state(
         "version": VERSION,
         "broker": broker,
         "deadline": deadline,
-        "receptor": _describe_receptor(facts, plan.windows["24h"].settled, now, deadline),
+        "receptor": _describe_receptor(facts, plan, now, deadline),
         **build_summary(overview or Overview(), now),
         "requirement": {
             "metric": "service",
@@ -186,10 +186,8 @@ def format_log_lines(checks: Sequence[Check]) -> list[str]:
     return ledger_format.format_events(sorted(events)[-RECENT_ITEMS:]).splitlines()
 
 
-def _describe_receptor(
-    snapshot: Snapshot, settled: Sequence[Span], now: float, deadline: float
-) -> responses.ReceptorJson:
-    """Return the receptor's current state. `settled` are the buckets of requests past their deadline.
+def _describe_receptor(snapshot: Snapshot, plan: PanelPlan, now: float, deadline: float) -> responses.ReceptorJson:
+    """Return the receptor's current state.
 
     If checks are overdue and the last answer is older than the deadline, the state is "unanswered" since that answer.
     Without traffic the last state stands, and `answered` shows its age.
@@ -198,7 +196,7 @@ def _describe_receptor(
     since = snapshot.receptor.since / 1e6 or None
     answers = [check.trail[-1] for check in snapshot.recent if check.status is not Status.UNANSWERED]
     answered = max(answers) / 1e6 if answers else None
-    counters = sum_counters(settled, snapshot.chunks)
+    counters = sum_counters(plan.windows["24h"].settled, snapshot.chunks)  # of the requests past their deadline
     has_overdue = snapshot.outbox > 0 and counters[Count.ACCEPTED] > sum(counters[: Count.UNANSWERED + 1])
     if has_overdue and (answered is None or now - answered > deadline):
         first = since if status is Status.UNANSWERED else snapshot.oldest and snapshot.oldest / 1e6
@@ -209,6 +207,7 @@ def _describe_receptor(
         "status": None if status is None else status.name.lower(),
         "since": since,
         "answered": answered,
+        "is_asked": snapshot.outbox > 0 and _find_oldest_pending_second(snapshot, plan.timeline) is not None,
         "setting": choice.expected if choice else None,
         "model": choice.shown if choice else None,
         "simulated": choice is None or bool(choice.model),

@@ -341,6 +341,7 @@ class ReceptorJson(TypedDict):
     status: EndStatus | None
     since: float | None
     answered: float | None
+    is_asked: bool  # one of its checks is in flight; `outbox` also counts those of named targets
     setting: Ratio | None
     model: str | None
     simulated: bool

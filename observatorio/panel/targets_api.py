@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from flask import Blueprint, Response, jsonify, request
 
+from comun.i18n.language import N_, _
 from comun.middleware import allow_parameters
 from observatorio.panel import history, query, responses, target_rows
 from observatorio.panel.panel_state import describe_check, format_log_lines
@@ -15,6 +16,7 @@ from observatorio.watch.targets.storage import MAX_INCIDENTS
 
 MAX_PAGE_SIZE = 100_000  # in one response
 INCIDENTS = 100  # in one response, by default
+CALL_CENTER = N_("Receptor de call center")
 
 
 def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Callable[[], float]) -> None:
@@ -34,7 +36,7 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
         matched = [
             candidate
             for candidate in entries
-            if state in (None, candidate.state.label) and text in candidate.target.name.casefold()
+            if state in (None, candidate.state.label) and text in _list_names(candidate.target).casefold()
         ]
         page = target_rows.sort_by_urgency(matched)[offset : offset + limit]
         items = target_rows.build_rows(page, board.shares(page, now), now)
@@ -78,6 +80,11 @@ def add_routes(api: Blueprint, board: TargetBoard, deadline: float, clock: Calla
             reliability=None if target is None else compute_reliability(incidents),
         )
         return jsonify(body)
+
+
+def _list_names(target: WatchedTarget) -> str:
+    """Return the text that a search looks in. The panel shows the call center under a title, and not as `default`."""
+    return f"{target.name}\n{CALL_CENTER}\n{_(CALL_CENTER)}" if target.is_default else target.name
 
 
 def _measure_window(board: TargetBoard, target: WatchedTarget, name: str, now: int) -> responses.TargetWindow:

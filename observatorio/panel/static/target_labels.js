@@ -47,7 +47,7 @@ const every = (seconds) => lasting(seconds * 1000, Number.isInteger(seconds) && 
 
 /** Return the cause of a current failure, or '', and a note on how long the state has lasted. */
 export function explain(target, state) {
-  const { deadline, outbox, receptor } = state;
+  const { deadline, receptor } = state;
   const [status] = statusOf(target, state);
   const now = serverNow();
   if (status === 'silent') return ['', describeLastState(target, now)];
@@ -64,7 +64,7 @@ export function explain(target, state) {
   }
   if (target.partly_read) parts.push(_('respuesta leída en parte'));
   if (until) parts.push(_('sin alertas hasta {time}', { time: moment(until, now) }));
-  if (isOld && !outbox.size) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
+  if (isOld && !receptor.is_asked) parts.push(_('última respuesta {ago}: nadie ha preguntado después', { ago: ago(target.checked, now) }));
   else if (isOld) parts.push(_('última respuesta {ago}', { ago: ago(target.checked, now) }));
   if (status === 'unknown' && !isFailing && isLive(state)) {
     if (target.default) parts.push(_('pulse «Consultar estado»'));
