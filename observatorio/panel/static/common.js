@@ -125,6 +125,28 @@ export function reconcile(parent, items, keyOf, create, update = () => {}) {
   if (parent.contains(focused)) focused.focus({ preventScroll: true });
 }
 
+/** Call `change`. If it hides, disables or removes the focused element, give the focus to `heir`. */
+export function keepFocus(heir, change) {
+  const focused = document.activeElement;
+  change();
+  const isGone = focused.disabled || !focused.getClientRects().length;
+  if (isGone && [focused, document.body].includes(document.activeElement)) heir.focus({ preventScroll: true });
+}
+
+/** Show a dialog, with an entry in the browser's history so that Back closes it. */
+export function openDialog(dialog, address = location.href) {
+  if (!dialog.open) dialog.showModal();
+  if (isInHistory(dialog)) history.replaceState(history.state, '', address); // after a reload, or Forward
+  else history.pushState([...document.querySelectorAll('dialog[open]')].map(({ id }) => id), '', address);
+}
+
+const isInHistory = ({ id }) => history.state?.includes(id);
+
+for (const dialog of document.querySelectorAll('dialog')) {
+  dialog.addEventListener('close', () => !dialog.open && isInHistory(dialog) && history.back());
+  addEventListener('popstate', () => isInHistory(dialog) || dialog.close());
+}
+
 /** Return the first `shown` items, or all once the user has pressed `button`, which then calls `redraw`. */
 export function fold(items, shown, button, redraw, label = _('Mostrar más')) {
   const isExpanded = button.getAttribute('aria-expanded') === 'true';

@@ -1,6 +1,6 @@
 // The comparison of two runs: a table of the main figures, a chart of the latency percentiles, and every figure on request.
 
-import { $, _, get, lasting, make, mark, percent, served, twoDecimals, write } from './common.js';
+import { $, _, get, keepFocus, lasting, make, mark, openDialog, percent, served, twoDecimals, write } from './common.js';
 import { describeVerdict } from './run_labels.js';
 
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different conditions
@@ -21,7 +21,7 @@ export async function compare(a, b, anyway = 0) {
   write($('comparison-a'), a.label);
   write($('comparison-b'), b.label);
   show({ figures: [], warnings: [] }, 'in_flight', _('Comparando…'));
-  if (!$('comparison').open) $('comparison').showModal();
+  openDialog($('comparison'));
   const [response, body] = await get(`api/comparison?${new URLSearchParams({ a: a.name, b: b.name, anyway })}`);
   if (mine !== request) return;
   if (response.ok) {
@@ -60,7 +60,7 @@ function compareTimes(isSlower) {
 function show({ exit, figures, warnings, scope = '' }, status, text) {
   mark($('comparison-result'), status, text);
   $('comparison-warnings').replaceChildren(...warnings.map((warning) => make('li', {}, warning)));
-  $('anyway').hidden = exit !== INCOMPARABLE;
+  keepFocus($('comparison-result'), () => { $('anyway').hidden = exit !== INCOMPARABLE; });
   $('comparison-figures').hidden = !figures.length;
   const timed = figures.filter(({ rank }) => rank);
   const stage = (timed.find(({ subject }) => subject === 'end_to_end') ?? timed[0])?.subject;

@@ -1,6 +1,6 @@
 // Runs: list them with their reports, mark two for comparison, and start, follow or stop a load run.
 
-import { $, _, at, count, day, fold, get, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
+import { $, _, at, count, day, fold, get, keepFocus, lasting, make, mark, minute, moment, perSecond, serverNow, WORDS, write } from './common.js';
 import { compare } from './comparison.js';
 import { showLastRun } from './headline.js';
 import { describeFaults, describeVerdict, judgedFigures, reportLink, shortName, statusOf } from './run_labels.js';
@@ -13,7 +13,7 @@ const SHOWN = 8; // runs listed until the user expands the list
 const MOST_FIGURES = 4; // per run
 const JSON_TYPE = { 'Content-Type': 'application/json' };
 
-const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, silent: false };
+const known = { runs: [], marked: [], drawn: '', asked: -Infinity, current: null, seen: null, silent: false, isActing: false };
 
 // ---- requests -----------------------------------------------------------------------------------------------------
 
@@ -24,18 +24,21 @@ export async function refreshRuns() {
   known.asked = performance.now();
   const [response, body] = await get('api/runs?kind=all', { signal: AbortSignal.timeout(5000) });
   if (!response.ok) return;
-  show(body);
+  keepFocus($('current-text'), () => show(body));
   if (known.silent) refuse(''); // the monitor answers again
   known.silent = false;
 }
 
 async function act(path, body) {
+  if (known.isActing) return; // a double click
+  known.isActing = true;
   refuse('');
   const [response, answer] = await get(path, { method: 'POST', headers: JSON_TYPE, body: JSON.stringify(body) });
   if (!response.ok) refuse(answer.detail ?? answer.title);
   known.asked = -Infinity;
   await refreshRuns();
   known.silent = !response.ok && !response.status;
+  known.isActing = false;
 }
 
 function refuse(text) {

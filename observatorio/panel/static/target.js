@@ -4,7 +4,7 @@ import { describeAnswer, sendCheck } from './ask.js';
 import { Budget } from './budget.js';
 import { Chart } from './chart.js';
 import { showChecks } from './checks.js';
-import { $, _, get, LANGUAGE, mark, write } from './common.js';
+import { $, _, get, LANGUAGE, mark, openDialog, write } from './common.js';
 import { showIncidents, withOlder } from './incidents.js';
 import { addressOf, explain, isOutdated, nameOf, statusOf } from './target_labels.js';
 import { openTrail } from './trail.js';
@@ -25,8 +25,8 @@ export function openTarget(name) {
   for (const id of ['target-address', 'target-cause', 'target-note', 'target-answer']) write($(id), '');
   delete $('target-answer').dataset.status;
   $('target-body').hidden = $('target-ask').hidden = $('target-trail').hidden = true;
-  history.replaceState(null, '', `#${new URLSearchParams({ [FRAGMENT]: name })}`);
-  if (!$('target').open) $('target').showModal();
+  if (!history.state) history.replaceState(null, '', location.pathname + location.search); // what Back returns to
+  openDialog($('target'), `#${new URLSearchParams({ [FRAGMENT]: name })}`);
   refreshTarget();
 }
 
@@ -95,17 +95,18 @@ async function ask() {
   $('target-trail').onclick = () => openTrail(check);
 }
 
-/** Follow the address's fragment, also when the browser goes back. */
-function openLinked() {
-  const name = new URLSearchParams(location.hash.slice(1)).get(FRAGMENT);
-  if (!name) $('target').close();
-  else if (state) openTarget(name);
+/** Open the target that the fragment of the page's address, or of a link, names. Return whether it names one. */
+function openLinked({ hash } = location) {
+  const name = new URLSearchParams(hash.slice(1)).get(FRAGMENT);
+  if (name && state) openTarget(name);
+  return Boolean(name);
 }
 
 $('target-ask').addEventListener('click', ask);
 $('target').addEventListener('close', () => {
-  if ($('target').open) return; // reopened before this event was delivered
-  detail = null;
-  history.replaceState(null, '', location.pathname + location.search);
+  if (!$('target').open) detail = null; // it may be reopened before this event is delivered
 });
-addEventListener('hashchange', openLinked);
+$('incidents').addEventListener('click', (event) => { // following the link would add a second entry to the history
+  if (event.target.hash && !(event.ctrlKey || event.metaKey) && openLinked(event.target)) event.preventDefault();
+});
+addEventListener('hashchange', () => openLinked());

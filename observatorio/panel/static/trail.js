@@ -1,6 +1,6 @@
 // Shows the hops of one check as a sequence diagram, a table and its lines of logs.txt.
 
-import { $, _, describeCause, exactly, get, lasting, logLine, make, mark, pause, write } from './common.js';
+import { $, _, describeCause, exactly, get, lasting, logLine, make, mark, openDialog, pause, write } from './common.js';
 import { DEFAULT, nameOf } from './target_labels.js';
 
 export const HOPS = [
@@ -34,7 +34,7 @@ export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [
   write($('trail-id'), id);
   mark($('trail-status'), status);
   $('trail-hops').replaceChildren(...HOPS.flatMap((hop, index) => (hops[index] ? [hopRow(hop, index, hops)] : [])));
-  $('trail').showModal();
+  openDialog($('trail'));
   $('trail-picture').replaceChildren(sequence(hops, $('trail-picture').clientWidth));
   showLines(id, lines);
 }
