@@ -69,8 +69,9 @@ export function describeAnswer({ status, hops, cause }) {
 async function follow(check) {
   const times = legs(check.hops);
   const total = times.reduce((sum, ms) => sum + ms, 0);
-  const slower = count(Math.round(TRAVEL_MS / total));
-  if (!calm.matches && total > 0) mark($('answer'), 'in_flight', _('Su recorrido, a cámara lenta (×{times})', { times: slower }));
+  const slower = Math.round(TRAVEL_MS / total);
+  const replay = slower > 1 ? _('Su recorrido, a cámara lenta (×{times})', { times: count(slower) }) : _('Su recorrido');
+  if (!calm.matches && total > 0) mark($('answer'), 'in_flight', replay);
   arrive('api', at(check.hops[0]));
   for (const [index, ms] of times.entries()) {
     await travel(STATIONS[index], STATIONS[index + 1], Math.max(250, (ms / total) * TRAVEL_MS));

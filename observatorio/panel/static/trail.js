@@ -34,9 +34,22 @@ export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [
   write($('trail-id'), id);
   mark($('trail-status'), status);
   $('trail-hops').replaceChildren(...HOPS.flatMap((hop, index) => (hops[index] ? [hopRow(hop, index, hops)] : [])));
+  showZones(hops[0], lines[0]);
   openDialog($('trail'));
   $('trail-picture').replaceChildren(sequence(hops, $('trail-picture').clientWidth));
   showLines(id, lines);
+}
+
+/** Name the clock of the table, which is the browser's, and that of the lines, which the first one's timestamp gives. */
+function showZones(requested, line) {
+  const written = line && Date.parse(`${line.slice(1, 20).replace(' ', 'T')}Z`) / 1000;
+  write($('trail-zone'), nameZone(-new Date(requested * 1000).getTimezoneOffset()));
+  write($('trail-lines-zone'), line ? _('hora del servidor, {zone}', { zone: nameZone(Math.round((written - requested) / 60)) }) : '');
+}
+
+function nameZone(minutesEast) {
+  const offset = new Date(Math.abs(minutesEast) * 60_000).toISOString().slice(11, 16);
+  return minutesEast ? `UTC${minutesEast < 0 ? '−' : '+'}${offset}` : 'UTC';
 }
 
 async function showLines(id, lines) {
