@@ -18,3 +18,8 @@ def normalize(name: str) -> str | None:
 def is_folder_name(name: str) -> bool:
     """Tell whether a run's folder may have this name."""
     return FOLDER.fullmatch(unicodedata.normalize("NFC", name)) is not None and len(name.encode()) < 256
+
+
+def name_fault_page(language: str) -> str:
+    """Return the file name of a fault run's page in another language than its own. The panel serves it."""
+    return f"faults.{language}.html"

@@ -21,6 +21,7 @@ from comun.i18n import language
 from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _
 from comun.quoting import join_masked
+from comun.run_names import name_fault_page
 from experimento.cli import localized
 from experimento.cli.options import DEFAULT_FILE
 from experimento.cli.options import common as common_options
@@ -43,6 +44,7 @@ from experimento.faults.rerun import choose_deciding_options
 from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
 from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults, list_running_processes
+from experimento.faults.translation import translate_fault_run
 from experimento.faults.verdict_text import pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
@@ -390,6 +392,7 @@ def _run_locked_faults(
                     print_document(report.build_progress(fault_run))
                     _write_reports(results, load, folder, system)
     echo()
+    _write_translations(results, load, folder, system)
     page = str(shorten_path(folder / "faults.html"))
     rerun = _build_rerun_command(results, load)
     print_document([report.build_answer(results, page, rerun)])
@@ -438,15 +441,25 @@ def _build_rerun_command(results: Sequence[FaultRun], load: FaultLoad) -> str:
     return replace_options(language.command(), sys.argv[1:], options) if options else ""
 
 
-def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
+def _render_page(results: Sequence[FaultRun], load: FaultLoad, system: System | None) -> str:
     command_line = f"{language.command()} {join_masked(*sys.argv[1:])}"
+    rerun = _build_rerun_command(results, load)
+    return report.render_page(results, load, command_line, system.tables.name if system else "", rerun)
+
+
+def _write_translations(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
+    """Write the page in each other language, for the panel. Unlike a load's, it cannot be made again from the files."""
+    for code in set(language.LANGUAGES) - {language.current()}:
+        with language.use_language(code):
+            translated = [translate_fault_run(fault_run, folder) for fault_run in results]
+            files.replace(folder / name_fault_page(code), _render_page(translated, load, system))
+
+
+def _write_reports(results: Sequence[FaultRun], load: FaultLoad, folder: Path, system: System | None) -> None:
     source = {"name": system.tables.name, "file": str(system.file.resolve())} if system else None
     rerun = _build_rerun_command(results, load)
     files.replace(folder / "faults.md", report.render_markdown(results, load, rerun))
-    files.replace(
-        folder / "faults.html",
-        report.render_page(results, load, command_line, system.tables.name if system else "", rerun),
-    )
+    files.replace(folder / "faults.html", _render_page(results, load, system))
     rows = [serialise_fault_run(fault_run) for fault_run in results]
     records.write_document(
         folder / "faults.json", {"experiment": source, "exit": pick_worst_exit(results), "faults": rows}

@@ -256,8 +256,12 @@ def _describe_run_paths(html: dict[int, Json], languages: Json) -> Json:
             _("Detiene la ejecución de forma ordenada, como Ctrl-C"), started, "Nothing", by_id
         ),
         "/api/comparison": _describe_get(_("Compara dos ejecuciones"), compared, [*sides, anyway], 404, 409),
-        "/runs/{name}/report.html": _describe_get(_("El informe de una ejecución"), html, [by_name, language], 404, 409),
-        "/runs/{name}/faults.html": _describe_get(_("La tabla de una ejecución con fallos"), html, [by_name], 404),
+        "/runs/{name}/report.html": _describe_get(
+            _("El informe de una ejecución"), html, [by_name, language], 404, 409
+        ),
+        "/runs/{name}/faults.html": _describe_get(
+            _("La tabla de una ejecución con fallos"), html, [by_name, language], 404
+        ),
         "/runs/{name}/{fault}/{run}/report.html": _describe_get(
             _("El informe de un fallo"), html, [by_name, *inner, language], 404, 409
         ),

@@ -81,8 +81,7 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
     @api.get("/runs/<name>/faults.html")
     def show_faults(name: str) -> Response:
-        folder = runs.fault_folder(name)
-        return _serve_sandboxed(folder and read_file(folder / FAULT_PAGE))
+        return _serve_sandboxed(_read_fault_page(runs.fault_folder(name)))
 
     @api.get("/runs/<name>/<fault>/<run>/report.html")
     def show_fault_report(name: str, fault: str, run: str) -> Response:
@@ -119,6 +118,14 @@ def make_runs_api(sources: RunSources) -> Blueprint:
         return body
 
     return api
+
+
+def _read_fault_page(folder: Path | None) -> bytes | None:
+    """Return the page of a fault run, in the language of `lang` if the run wrote it in that one too."""
+    language = read_requested_language(request)
+    if folder and language and (page := read_file(folder / run_names.name_fault_page(language))):
+        return page.replace(b'/report.html"', f'/report.html?lang={language}"'.encode())
+    return folder and read_file(folder / FAULT_PAGE)
 
 
 def _serve_sandboxed(page: bytes | None) -> Response:
