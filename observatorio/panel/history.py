@@ -1,7 +1,7 @@
 """Totals, latency percentiles and a time series for any range of up to a year."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple, cast
 
 from comun.config.targets import DEFAULT
@@ -119,14 +119,14 @@ def build_history(
     }
 
 
-def format_events(events: Iterable[Event]) -> list[responses.Event]:
+def format_events(events: Sequence[Event]) -> list[responses.Event]:
     """Return events as JSON, newest first.
 
     A pause is listed once, from its earliest start, though each process of the API and the supervisor may report it.
     """
     listed: list[responses.Event] = []
     paused_until: dict[str, float] = {}  # by role
-    for event in sorted(events, key=lambda event: event["at"]):
+    for event in sorted(reversed(events), key=lambda event: event["at"]):
         if "role" in event and "lasted" in event:
             if event["at"] < paused_until.get(event["role"], 0):
                 continue

@@ -10,6 +10,8 @@ import pytest
 from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sync_playwright
 
 from comun.consumers import QueueConsumers, describe_problems
+from comun.i18n.figures import percent, round_share
+from comun.i18n.language import use_language
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
 from experimento.faults.outcome import measure_result
@@ -40,7 +42,7 @@ def browser() -> Iterator[Browser]:
     chromium = find_browser()
     if chromium is None:
         missing("hace falta Chromium (apt-get install chromium)")
-    expect.set_options(timeout=90_000)  # what succeeds never waits for it
+    expect.set_options(timeout=25_000)  # what succeeds never waits for it
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium)
         yield browser
@@ -788,3 +790,53 @@ def test_the_verdict_of_a_fault_is_in_view_at_every_width(visit: Visit, tmp_path
         assert fits(page, "html"), width
         assert fits(page, ".verdict"), width
         expect(page.get_by_role("heading", level=1)).to_be_in_viewport()
+
+
+@pytest.mark.parametrize(
+    ("good", "total"), [(916, 1_500), (97, 800), (99, 800), (24_749, 25_000), (99_999, 100_000), (2, 3)]
+)
+def test_the_served_share_is_rounded_as_in_the_report(stub: PanelStub, visit: Visit, good: int, total: int) -> None:
+    requirement = {"text": "service>=99%", "kind": "share", "verdict": "met", "service_target": 0.99}
+    stub.runs = [{**stub.runs[0], "requirements": [{**requirement, "observed": good / total}]}]
+    page = visit.open(stub.url, locale="en-GB")
+    with use_language("en"):
+        expect(page.locator("#last-run-figures b")).to_have_text(percent(round_share(good, total)))
+
+
+def test_every_requirement_of_a_run_can_be_read(stub: PanelStub, visit: Visit) -> None:
+    requirements = [{"text": f"p{n}<1s", "kind": "time", "verdict": "met", "observed": 1} for n in range(90, 97)]
+    stub.runs = [{**stub.runs[0], "requirements": requirements}]
+    page = visit.open(stub.url)
+    page.locator("#runs").get_by_text("y 4 más").click()
+    expect(page.locator("#runs .judged code:visible")).to_have_text([item["text"] for item in requirements])
+
+
+def test_back_closes_one_dialog_at_a_time_and_close_leaves_no_step_behind(stub: PanelStub, visit: Visit) -> None:
+    page = visit.open(stub.url, width=375)
+    page.locator(f"{RECEPTOR_ROW} button").click()
+    page.locator("#target").get_by_text("Últimas consultas").click()
+    page.locator("#target-checks button").first.click()
+    page.go_back()
+    expect(page.locator("#trail")).to_be_hidden()
+    expect(page.locator("#target")).to_be_visible()
+    page.locator("#target").get_by_role("button", name="Cerrar").click()
+    expect(page).to_have_url(stub.url)
+    page.go_back()
+    expect(page).to_have_url("about:blank")
+
+
+def test_a_slow_check_is_not_said_to_be_in_slow_motion(stub: PanelStub, visit: Visit) -> None:
+    hops = {"requested": "2026-01-01T00:00:00.000000Z", "relayed": "2026-01-01T00:00:10.000000Z"}
+    page = visit.open(stub.url)
+    page.route("**/status?*", lambda route: route.fulfill(json={"id": "x", "status": "unanswered", "hops": hops}))
+    page.get_by_role("button", name="Consultar estado").click()
+    expect(page.locator("#answer")).to_have_text("Su recorrido")
+
+
+def test_checks_of_other_targets_do_not_count_as_asking_the_call_center(stub: PanelStub, visit: Visit) -> None:
+    stub.change(outbox={"size": 3, "oldest_ms": 10.0})
+    stub.change_receptor("available", answered=time.time() - 600, is_asked=False)
+    page = visit.open(stub.url)
+    expect(page.locator(RECEPTOR_ROW)).to_contain_text("nadie ha preguntado")
+    stub.change_receptor("available", is_asked=True)
+    expect(page.locator(RECEPTOR_ROW)).not_to_contain_text("nadie ha preguntado")

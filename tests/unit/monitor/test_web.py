@@ -104,6 +104,7 @@ def test_an_answered_check_shows_its_status_and_its_five_times(
         "text": text,
         "target": "default",
         "cause": None if status else {"code": "unrecorded", "detail": "", "text": "causa no registrada"},
+        "written": True,
         "lines": format_events(zip(TRAIL, PATH_HOPS, [status] * 5, strict=True)).splitlines(),
         "hops": {
             "requested": "2026-09-21T14:13:20.000000Z",
