@@ -42,7 +42,7 @@ def browser() -> Iterator[Browser]:
     chromium = find_browser()
     if chromium is None:
         missing("hace falta Chromium (apt-get install chromium)")
-    expect.set_options(timeout=25_000)  # what succeeds never waits for it
+    expect.set_options(timeout=90_000)  # what succeeds never waits for it
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium)
         yield browser

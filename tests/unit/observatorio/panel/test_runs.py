@@ -83,7 +83,7 @@ def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
         stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
         assert stored
         assert [item.pop("service_target") for item in run["requirements"]] == [0.9, *[None] * (len(stored) - 1)]
-    assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
+        assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
 
 
 def test_the_panel_knows_every_kind_of_requirement() -> None:
