@@ -81,7 +81,7 @@ def test_lines_are_shown_only_once_the_file_has_them(suite: Suite, visit: Visit)
     expect(page.locator("#station-logs .arrived")).to_have_text("recorded")
     expect(page.locator("#trail-zone")).to_have_text("UTC+05:30")
     offset = re.sub(r"(\d\d)$", r":\1", time.strftime("%z")).replace("-", "−").replace("+00:00", "")
-    expect(page.locator("#trail-lines-zone")).to_have_text(f"the server's time, UTC{offset}")
+    expect(page.locator("#trail-lines-zone")).to_have_text(f"(server time, UTC{offset})")
 
 
 def expect_pause(page: Page, who: str, start: float, end: float) -> None:
@@ -103,7 +103,7 @@ def test_a_pause_is_an_event_with_its_start_and_length(suite: Suite, visit: Visi
             time.sleep(1)
     end = time.time()
     page.locator("#all-events").dispatch_event("click")
-    for who in ("The call-center receptor", "The monitor's worker", "The service “auditor”"):
+    for who in ("The call-center receptor", "The monitor worker", "The service “auditor”"):
         expect_pause(page, who, start, end)
 
     start = time.time()
@@ -158,7 +158,8 @@ def test_a_mistake_in_the_targets_file_is_told_in_the_readers_language(
     try:
         expect(in_english).to_contain_text("line 5")
         expect(in_spanish).to_contain_text("línea 5")
-        assert spanish([in_english.inner_text()]) == english([in_spanish.inner_text()]) == []
+        assert spanish([in_english.inner_text()]) == []
+        assert english([in_spanish.inner_text().replace(str(file), "")]) == []
     finally:
         file.write_text(TARGETS)
     expect(in_english).to_be_hidden()
@@ -199,7 +200,7 @@ def test_a_comparison_gives_both_verdicts_and_a_plain_sentence(suite: Suite, vis
     for name in ("one", "two"):
         find_run(page, name).get_by_role("checkbox").check()
     page.locator("#compare").click()
-    expect(result).to_contain_text("The verdict of both is “Met”. No difference")
+    expect(result).to_contain_text("Both have the verdict “Met”. Their figures show no difference")
     page.go_back()
     expect(page.locator("#comparison")).to_be_hidden()
 
@@ -209,7 +210,7 @@ def test_a_comparison_gives_both_verdicts_and_a_plain_sentence(suite: Suite, vis
     expect(page.locator("#comparison-warnings")).to_contain_text("5 ≠ 6")
     expect(page.locator("#comparison")).not_to_contain_text("--anyway")
     page.get_by_role("button", name="Compare anyway").click()
-    expect(result).to_contain_text("The verdict is “Met” in A, and “Not met” in B. No difference")
+    expect(result).to_contain_text("The verdict is “Met” in A, and “Not met” in B. Their figures show no difference")
     expect(result).to_be_focused()
     assert serious_faults(page) == []
 

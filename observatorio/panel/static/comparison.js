@@ -26,7 +26,10 @@ export async function compare(a, b, anyway = 0) {
   if (mine !== request) return;
   if (response.ok) {
     const [status, sentence] = conclusion(body);
-    show(body, status, `${compareVerdicts(a, b)} ${sentence}`);
+    const verdicts = { a: describeVerdict(a) ?? _('Sin juzgar'), b: describeVerdict(b) ?? _('Sin juzgar') };
+    const agree = verdicts.a === verdicts.b;
+    const opening = agree ? _('Veredicto de las dos: «{a}».', verdicts) : _('El veredicto es «{a}» en A, y «{b}» en B.', verdicts);
+    show(body, agree ? status : 'shifted', `${opening} ${sentence}`);
   } else {
     show({ figures: [], warnings: [] }, 'refused', body.detail ?? body.title);
   }
@@ -34,18 +37,13 @@ export async function compare(a, b, anyway = 0) {
 
 const hasChanged = ({ change }) => change !== 'none' && change !== 'unknown';
 
-function compareVerdicts(...runs) {
-  const [a, b] = runs.map((run) => describeVerdict(run) ?? _('Sin juzgar'));
-  return a === b ? _('Veredicto de las dos: «{a}».', { a }) : _('El veredicto es «{a}» en A, y «{b}» en B.', { a, b });
-}
-
 /** Return the status of a comparison, and what differs in plain words. */
 function conclusion({ exit, figures }) {
   if (exit === INCOMPARABLE) return ['silent', _('Sus cifras no se comparan, porque no se hicieron en las mismas condiciones.')];
   if (!figures.length) return ['silent', _('Sus cifras no se pudieron comparar.')];
   const changed = figures.filter(hasChanged);
-  if (!changed.length && exit) return ['silent', _('No se ve ninguna diferencia, pero faltan datos para descartarla.')];
-  if (!changed.length) return ['same', _('No se ve ninguna diferencia entre ellas.')];
+  if (!changed.length && exit) return ['silent', _('Sus cifras no muestran ninguna diferencia, pero faltan datos para descartarla.')];
+  if (!changed.length) return ['same', _('Sus cifras no muestran ninguna diferencia.')];
   const shares = changed.filter(({ rank }) => !rank).map((figure) =>
     _('{title}: {a} en A, y {b} en B.', { title: figure.title, a: amount(figure, figure.before), b: amount(figure, figure.after) }));
   const isSlower = changed.filter(({ rank }) => rank).map(({ before, after }) => (after ?? Infinity) > (before ?? Infinity));

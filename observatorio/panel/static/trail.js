@@ -22,7 +22,7 @@ export async function awaitLines(id, isWanted, onWait) {
     const [response, body] = await get(`status/${id}`);
     if (!isWanted()) break;
     if (body.written || response.status === 404) return true; // the monitor forgets a check only after it is written
-    onWait();
+    if (response.ok) onWait();
     await pause(500);
   }
   return false;
@@ -44,7 +44,7 @@ export function openTrail({ id, status, hops, target = DEFAULT, cause, lines = [
 function showZones(requested, line) {
   const written = line && Date.parse(`${line.slice(1, 20).replace(' ', 'T')}Z`) / 1000;
   write($('trail-zone'), nameZone(-new Date(requested * 1000).getTimezoneOffset()));
-  write($('trail-lines-zone'), line ? _('hora del servidor, {zone}', { zone: nameZone(Math.round((written - requested) / 60)) }) : '');
+  write($('trail-lines-zone'), line ? _('(hora del servidor, {zone})', { zone: nameZone(Math.round((written - requested) / 60)) }) : '');
 }
 
 function nameZone(minutesEast) {
