@@ -42,7 +42,7 @@ def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str)
     if all(judged.run.plan.get("timed_by_witness") for judged in runs):
         rows.append((_("Petición servida"), _describe_sides(sides, _describe_deadline)))
     if all(judged.holds for judged in runs):
-        name = f"«{fault_name}» ({fault_title})" if fault_title else f"«{fault_name}»"
+        name = _("«{name}»", name=fault_name) + (f" ({fault_title})" if fault_title else "")
         injections = _describe_sides(sides, _describe_injections)
         rows.append((_("Fallo"), f"{name}; {injections}" if fault_name else injections))
     elif all(judged.run.detection and judged.run.detection.log for judged in runs):

@@ -44,6 +44,7 @@ async function act(path, body) {
 function refuse(text) {
   mark($('run-refusal'), 'refused', text);
   $('run-refusal').hidden = !text;
+  if (text) $('run-refusal').scrollIntoView({ block: 'nearest' });
 }
 
 // ---- drawing ------------------------------------------------------------------------------------------------------
