@@ -102,7 +102,7 @@ def _describe_paths() -> Json:
         "status", build_enum_schema(*(member.name.lower() for member in Status)), _("Solo las de esta clase.")
     )
     identifier = _describe_parameter("id", build_id_schema(), _("El id de la consulta."), "path")
-    languages = build_enum_schema(*LANGUAGES)
+    languages = {**STRING, "examples": list(LANGUAGES), "description": _("el código ISO del español o del inglés")}
     language = _describe_parameter("lang", languages, _("El idioma; por omisión, el que prefiera el navegador."))
     target = _describe_parameter("target", _build_target_schema(), _("El destino; por omisión, el call center."))
     metric = _describe_parameter(

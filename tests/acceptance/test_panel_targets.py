@@ -230,7 +230,7 @@ def test_a_linked_target_shows_its_detail_and_is_checked_in_english(
     expect(page.locator("#target-incidents tr")).to_have_count(2)
     expect(page.locator("#target-windows tr")).to_have_count(4)
     expect(page.locator("#target-budget tr")).to_have_count(2)
-    expect(page.locator("#target-badge")).to_have_attribute("src", re.compile(r"availability\.svg\?target=payments$"))
+    expect(page.locator("#target-badge")).to_have_attribute("src", re.compile(r"\.svg\?target=payments&lang=en$"))
     page.get_by_role("button", name="Check now").click()
     expect(page.locator("#target-answer")).to_contain_text("unexpected status code (HTTP 500)")
     assert fits(page, "#target")

@@ -1,5 +1,6 @@
 """Incidents in run reports, and the warning above broken accounting."""
 
+import re
 from dataclasses import replace
 from html import unescape
 
@@ -128,3 +129,13 @@ def test_only_contradictory_or_missing_evidence_puts_the_figures_in_doubt(plan, 
         is_doubted,
         not is_doubted,
     )
+
+
+def test_a_report_with_outages_does_not_say_that_nothing_happened_and_lists_them_all():
+    run = make_run(3_800, gap=10_000, events_from="supervisor", fails=lambda number: 100 <= number % 200 < 150)
+    summary = judged(run)
+    assert summary["downtime"]["outages"] == 19
+    for form in ("text", "markdown", "html"):
+        assert NONE.lower() not in unescape(formats.render(summary, form)).lower()
+    unfolded = formats.render(summary, "html").partition("Mostrar más")[2].partition("</details>")[0]
+    assert len(re.findall(r">\d\d:\d\d:\d\d", unfolded)) == 19

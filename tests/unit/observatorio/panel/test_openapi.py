@@ -198,7 +198,7 @@ def test_in_english_the_document_and_its_page_have_not_a_word_of_spanish():
         state = full_state()
     assert described["info"]["title"] == "Monitor of the availability experiment"
     assert spanish([text for text in texts(described) if "$ref" not in text]) == []
-    page = page.replace('lang="es">Español<', "><").replace("<td>es, en</td>", "")
+    page = page.replace('lang="es">Español<', "><")
     assert spanish(re.findall(r">([^<]+)<", page)) == []
     assert spanish([event["text"] for event in state["events"]] + [each["title"] for each in state["stations"]]) == []
     assert get_document() == DOCUMENT
