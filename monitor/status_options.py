@@ -75,10 +75,9 @@ class StatusOptions:
             check = self._results.get(check_id)  # it may have ended between the two reads
             if check is None:
                 raise NotFound(N_("No se conoce esa consulta, o su resultado ya no se conserva."))
-        if check is None:
-            return _build_check_response(check_id, None, self._targets)
         # A check leaves the outbox when the log manager has written its last line.
-        return _build_check_response(check_id, check, self._targets, written=not self._outbox.holds(check_id))
+        fields = {"written": not self._outbox.holds(check_id)} if check else {}
+        return _build_check_response(check_id, check, self._targets, **fields)
 
 
 def wait_for_result(results: Results, check_id: str, seconds: float) -> Check | None:

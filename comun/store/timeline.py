@@ -1,4 +1,4 @@
-"""Add events to the panel's timeline from any process. `observatorio/watch/targets/events.py` describes their fields."""
+"""Add events to the panel's timeline from any process. `observatorio/watch/targets/events.py` has their fields."""
 
 import json
 

@@ -210,7 +210,7 @@ def _build_timeline(summary: Summary) -> OnPage:
     title = _("Qué ocurrió entretanto")
     lines = summarize_events(summary)
     events = [line.sentence for line in lines]
-    uncut = [whole.sentence for line, whole in zip(lines, summarize_events(summary, None), strict=True) if line != whole]
+    uncut = [line.sentence for line in summarize_events(summary, most=None) if line not in lines]
     folded = [Details(_("Mostrar más"), [Bullets(uncut)])] if uncut else []
     # The page draws each incident, so it lists only their mean times.
     means = describe_reliability(incidents) if (incidents := summary.get("incidents")) else []

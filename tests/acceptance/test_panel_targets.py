@@ -238,7 +238,7 @@ def test_a_linked_target_shows_its_detail_and_is_checked_in_english(
     page.locator("#target-trail").click()
     expect(page.locator("#trail-target")).to_have_text("payments")
     expect(page.locator("#trail-lines li")).to_have_count(5)
-    assert spanish(page.evaluate(TEXTS)) == []
+    assert spanish([text.replace("&lang=en", "") for text in page.evaluate(TEXTS)]) == []
 
     page.reload()
     expect(page.locator("#target-status")).to_have_text("Unavailable :(")

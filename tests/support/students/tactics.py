@@ -162,9 +162,9 @@ PLACES = {
     # The view of `GET /status/<id>`.
     "result": Edit(
         "monitor/status_options.py",
-        "return _build_check_response(check_id, check, self._targets)",
+        "return _build_check_response(check_id, check, self._targets, **fields)",
         "check = check and next(iter(apply_tactic([check], list, ask_backup)), None)\n"
-        "        return _build_check_response(check_id, check, self._targets)",
+        "        return _build_check_response(check_id, check, self._targets, **fields)",
     ),
 }
 

@@ -126,6 +126,7 @@ def test_an_abandoned_check_shows_when_it_was_given_up(fakes: Fakes) -> None:
         "text": "Sin respuesta",
         "target": "default",
         "cause": None,
+        "written": True,
         "lines": format_events([(NOW, Hop.REQUESTED, None), (NOW + 60_000_000, Hop.ABANDONED, None)]).splitlines(),
         "hops": {"requested": "2026-09-21T14:13:20.000000Z", "abandoned": "2026-09-21T14:14:20.000000Z"},
     }

@@ -197,7 +197,7 @@ def test_in_english_the_document_and_its_page_have_not_a_word_of_spanish():
         described, page = get_document(), make_app().test_client().get("/docs").text
         state = full_state()
     assert described["info"]["title"] == "Monitor of the availability experiment"
-    assert spanish([text for text in texts(described) if "$ref" not in text]) == []
+    assert spanish([text for text in texts(described) if "$ref" not in text and text not in language.LANGUAGES]) == []
     page = page.replace('lang="es">Español<', "><")
     assert spanish(re.findall(r">([^<]+)<", page)) == []
     assert spanish([event["text"] for event in state["events"]] + [each["title"] for each in state["stations"]]) == []

@@ -82,7 +82,8 @@ def test_a_stored_run_lists_the_figure_of_each_requirement() -> None:
     for run in Runs(folder).latest(with_faults=True):
         stored = json.loads((folder / run["name"] / "summary.json").read_text("utf-8"))["requirements"]
         assert stored
-        assert [item.pop("service_target") for item in run["requirements"]] == [0.9, *[None] * (len(stored) - 1)]
+        targets = [item.pop("service_target") for item in run["requirements"]]
+        assert targets == [{"service>=90%": 0.9, "service>=99%": 0.99}.get(item["text"]) for item in stored]
         assert run["requirements"] == [{key: item[key] for key in REQUIREMENT} for item in stored]
 
 
@@ -98,7 +99,7 @@ def test_a_fault_run_is_listed_with_each_fault_but_cannot_be_compared(tmp_path: 
     assert (run["kind"], run["verdict"], run["system"], run["report"]) == ("faults", "not_met", "tienda", True)
     assert run["started"] == 1_790_000_000.0
     assert run["faults"] == [
-        {"name": "broker-kill", "verdict": "not_met", "requirements": [REQUIREMENT]},
+        {"name": "broker-kill", "verdict": "not_met", "requirements": [{**REQUIREMENT, "service_target": None}]},
         {"name": "disk-full", "verdict": "failed", "requirements": []},
     ]
     assert Runs(tmp_path).folder(folder.name) is None
