@@ -126,7 +126,8 @@ def format_events(events: Sequence[Event]) -> list[responses.Event]:
     """
     listed: list[responses.Event] = []
     paused_until: dict[str, float] = {}  # by role
-    for event in sorted(events[::-1], key=lambda event: event["at"]):  # simultaneous events keep their order
+    newest_first = sorted(events, key=lambda event: event["at"], reverse=True)
+    for event in reversed(newest_first):
         if "role" in event and "lasted" in event:
             if event["at"] < paused_until.get(event["role"], 0):
                 continue

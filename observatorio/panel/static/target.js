@@ -110,3 +110,4 @@ $('incidents').addEventListener('click', (event) => { // following the link woul
   if (event.target.hash && !(event.ctrlKey || event.metaKey) && openLinked(event.target)) event.preventDefault();
 });
 addEventListener('hashchange', () => openLinked());
+if (history.state?.some((id) => id !== 'target')) history.back(); // a reload reopens no other dialog, so drop its entry
