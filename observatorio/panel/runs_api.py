@@ -89,9 +89,11 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
     def _read_report(folder: Path | None) -> bytes | None:
         """Return a run's stored report, or its translation if `lang` asks for another language."""
-        page = folder and read_file(folder / REPORT)
+        if folder is None:
+            return None
+        page = read_file(folder / REPORT)
         language = read_requested_language(request)
-        if folder and page and language and f'<html lang="{language}">'.encode() not in page:
+        if page and language and f'<html lang="{language}">'.encode() not in page:
             return _call_or_conflict(process.translate_report, folder) or page
         return page
 
@@ -122,10 +124,12 @@ def make_runs_api(sources: RunSources) -> Blueprint:
 
 def _read_fault_page(folder: Path | None) -> bytes | None:
     """Return the page of a fault run, in the language of `lang` if the run wrote it in that one too."""
+    if folder is None:
+        return None
     language = read_requested_language(request)
-    if folder and language and (page := read_file(folder / run_names.name_fault_page(language))):
+    if language and (page := read_file(folder / run_names.name_fault_page(language))):
         return page.replace(b'/report.html"', f'/report.html?lang={language}"'.encode())
-    return folder and read_file(folder / FAULT_PAGE)
+    return read_file(folder / FAULT_PAGE)
 
 
 def _serve_sandboxed(page: bytes | None) -> Response:

@@ -90,7 +90,7 @@ def test_one_check_leaves_five_lines_and_one_answer_and_is_shown(suite: Suite, q
     with workers(suite.settings, *APPS, output=suite.directory, quiet=quiet):
         body = suite.get("/status?wait=30")
         wait_until(lambda: suite.outbox.size() == 0, timeout=30)
-        assert suite.get(f"/status/{body['id']}") == body
+        assert suite.get(f"/status/{body['id']}") == {**body, "written": True}
     assert suite.lines(ANSWERS) == [body["text"]]
     assert body["text"] in ("Disponible :)", "No disponible :(")
     logs = "\n".join(suite.lines(LOGS))
