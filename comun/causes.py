@@ -3,12 +3,12 @@
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from functools import lru_cache
-from typing import Annotated
+from typing import Annotated, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
 
 from comun.i18n.language import N_, _
-from comun.json_types import Keywords
+from comun.json_types import Count, Keywords
 from comun.text import clean
 
 MAX_DETAIL = 200  # characters
@@ -98,12 +98,21 @@ JOB_TEXTS = {  # a job's causes share their codes with others, and are told apar
 }
 
 
+class Share(NamedTuple):
+    """How many of a target's latest checks have failed."""
+
+    failed: int
+    checks: int
+
+
 class CauseJson(TypedDict):
     """A cause as the HTTP API and the alerts show it."""
 
     code: Annotated[str, Keywords(enum=[code.value for code in Code])]
     detail: str
     text: str
+    failed_checks: NotRequired[Count]
+    recent_checks: NotRequired[Count]
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,19 +121,24 @@ class Cause:
 
     code: Code
     detail: str = ""
-    packed: str = field(init=False, repr=False, compare=False)  # `code` or `code:detail`, as sent and stored
+    share: Share | None = None  # if the target is down because it fails now and then
+    packed: str = field(init=False, repr=False, compare=False)  # `code[/failed/checks][:detail]`, as sent and stored
 
     def __post_init__(self) -> None:
         detail = str(clean(self.detail, MAX_DETAIL + 1))
         if len(detail) > MAX_DETAIL:
             detail = f"{detail[: MAX_DETAIL - 1]}…"
         object.__setattr__(self, "detail", detail)
-        object.__setattr__(self, "packed", f"{self.code.value}:{detail}" if detail else self.code.value)
+        head = "/".join(map(str, [self.code.value, *(self.share or ())]))
+        object.__setattr__(self, "packed", f"{head}:{detail}" if detail else head)
 
     def describe(self) -> str:
         """Return the cause in the current language, such as `unexpected status code (HTTP 500)`."""
         text = _(JOB_TEXTS.get(self.variant, self.code.text))
-        return f"{text} ({self.detail})" if self.detail else text
+        text = f"{text} ({self.detail})" if self.detail else text
+        if self.share is None:
+            return text
+        return _("{cause}; fallaron {failed} de las últimas {checks} consultas", cause=text, **self.share._asdict())
 
     @property
     def variant(self) -> str:
@@ -133,7 +147,8 @@ class Cause:
 
     def as_json(self) -> CauseJson:
         """Return the cause as the HTTP API shows it."""
-        return {"code": self.code.value, "detail": self.detail, "text": self.describe()}
+        cause: CauseJson = {"code": self.code.value, "detail": self.detail, "text": self.describe()}
+        return {**cause, "failed_checks": self.share.failed, "recent_checks": self.share.checks} if self.share else cause
 
 
 SIMULATED = Cause(Code.SIMULATED)
@@ -154,5 +169,7 @@ def unpack(packed: str) -> Cause:
 
 @lru_cache(maxsize=1_024)
 def _unpack(packed: str) -> Cause:
-    code, _mark, detail = packed.partition(":")
-    return Cause(Code(code), detail)
+    head, _mark, detail = packed.partition(":")
+    code, _mark, share = head.partition("/")
+    failed, _mark, checks = share.partition("/")
+    return Cause(Code(code), detail, Share(int(failed), int(checks)) if share else None)

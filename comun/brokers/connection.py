@@ -14,6 +14,7 @@ from redis.sentinel import MasterNotFoundError
 
 from comun import store
 from comun.brokers.address import BrokerAddress
+from comun.brokers.limits import name_client_limit
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
 from comun.reasons import reason
@@ -36,6 +37,8 @@ def translate_errors() -> Iterator[None]:
                     _("ningún centinela responde con ese primario; revise master_name y sentinel_kwargs")
                 ) from exc
     except NotAllowed as exc:
+        if limit := name_client_limit(exc):
+            raise StoreUnavailable(_("el broker no admite más conexiones: {limit}", limit=limit)) from exc
         raise ConfigurationError(_("el vhost no existe en el broker, o el usuario no tiene acceso a él")) from exc
     except (AccessRefused, redis.exceptions.NoPermissionError) as exc:
         raise ConfigurationError(_("el broker rechaza el usuario o la contraseña, o faltan permisos")) from exc

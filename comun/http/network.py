@@ -1,4 +1,4 @@
-"""TLS trust and proxy selection, as the environment configures them, for every HTTP client that measures a system."""
+"""TLS trust and proxy selection, as the environment configures them, for probes, loads and alerts."""
 
 import ipaddress
 import ssl
@@ -16,6 +16,9 @@ from comun.i18n.language import _
 from comun.reasons import reason
 
 _BUNDLES = ("SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE")
+# OpenSSL's own list, as in curl. Most builds of Python have a shorter one, without the ciphers of older TLS 1.2 sites.
+# The security level, which also decides what keys and signatures a certificate may have, stays as it is.
+CIPHERS = "DEFAULT"
 
 
 def tls_context(*, verify: bool = True) -> ssl.SSLContext:
@@ -24,41 +27,57 @@ def tls_context(*, verify: bool = True) -> ssl.SSLContext:
     Without `verify` it accepts any certificate. Raises ConfigurationError if a variable names a file without
     certificates.
     """
-    if not verify:
-        return _make_unverified_context()
-    environment = get_user_environment()
-    bundles = tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
-    return _load_context(bundles, environment.get("SSL_CERT_DIR", ""))
+    bundles = _list_bundles() if verify else ()
+    return _load_context(bundles, get_user_environment().get("SSL_CERT_DIR", ""), verify=verify)
 
 
-@lru_cache(maxsize=1)
-def _make_unverified_context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False
-    context.verify_mode = ssl.CERT_NONE
-    context.set_alpn_protocols(["http/1.1"])
+def make_alert_context(*, verify: bool = True) -> ssl.SSLContext:
+    """Return a new context like `tls_context`, for a library that changes it. No bad variable keeps an alert back."""
+    context = _make_context(verify=verify)
+    for name, path in _list_bundles():
+        with suppress(ConfigurationError):
+            _trust_bundle(context, name, path)
     return context
+
+
+def _list_bundles() -> tuple[tuple[str, str], ...]:
+    environment = get_user_environment()
+    return tuple((name, environment[name]) for name in _BUNDLES if environment.get(name))
 
 
 @lru_cache(maxsize=4)  # loading the certificates takes tens of milliseconds
-def _load_context(bundles: tuple[tuple[str, str], ...], _directories: str) -> ssl.SSLContext:
+def _load_context(bundles: tuple[tuple[str, str], ...], _directories: str, *, verify: bool) -> ssl.SSLContext:
     """OpenSSL reads SSL_CERT_DIR itself; the argument only keys the cache."""
-    import certifi  # noqa: PLC0415 needed for HTTPS only
+    context = _make_context(verify=verify)
+    context.set_alpn_protocols(["http/1.1"])
+    for name, path in bundles:
+        _trust_bundle(context, name, path)
+    return context
+
+
+def _make_context(*, verify: bool) -> ssl.SSLContext:
+    import certifi  # noqa: PLC0415 needed for TLS only
 
     context = ssl.create_default_context()
+    context.set_ciphers(CIPHERS)
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # on since Python 3.13; it rejects chains that browsers accept
-    context.set_alpn_protocols(["http/1.1"])
-    context.load_verify_locations(certifi.where())
-    for name, path in bundles:
-        try:
-            if Path(path).is_dir():
-                context.load_verify_locations(capath=path)
-            else:
-                context.load_verify_locations(path)
-        except OSError as exc:
-            message = _("{name}={path}: no se pueden leer certificados ({why})", name=name, path=path, why=reason(exc))
-            raise ConfigurationError(message) from None
+    if verify:
+        context.load_verify_locations(certifi.where())
+    else:
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
     return context
+
+
+def _trust_bundle(context: ssl.SSLContext, name: str, path: str) -> None:
+    try:
+        if Path(path).is_dir():
+            context.load_verify_locations(capath=path)
+        else:
+            context.load_verify_locations(path)
+    except OSError as exc:
+        message = _("{name}={path}: no se pueden leer certificados ({why})", name=name, path=path, why=reason(exc))
+        raise ConfigurationError(message) from None
 
 
 def read_chain_expiry(session: ssl.SSLObject) -> float:

@@ -11,14 +11,14 @@ import logging
 import time
 import zlib
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property, partial
 
 from kombu.connection import Connection
 
 from comun import store
 from comun.brokers.address import BrokerAddress
-from comun.brokers.connection import close, open_connections, translate_errors
+from comun.brokers.connection import connect
 from comun.brokers.health import QueueEvidence, QueueVerdict, Survey, choose_obstacle, classify_queue, name_workers
 from comun.brokers.survey import count_processed
 from comun.causes import Cause, Code, Obstacle, unpack
@@ -58,7 +58,7 @@ class QueueProbe(BlockingProbe):
         location = target_key(repr((queue.shown, queue.options.get("global_keyprefix"))))
         self._key = f"{store.TARGET_DATA}{target.key}:probe:{location}"
         self._reply_wait = min(1.0, target.timeout / 4, target.interval / 2, queue.max_wait)
-        self._connection: Connection | None = None
+        self._was_reached = False  # by the last check
         self._roster = WorkerRoster(queue.name)
         self._state = QueueHistory()
         self._task = self._make_task()
@@ -77,7 +77,7 @@ class QueueProbe(BlockingProbe):
         self._reading = None
         try:
             with self._hold_state():
-                failure = self._check_with_retry()
+                failure = self._check_as_new_client()
         except StoreUnavailable as exc:  # the suite's own
             return Failure(Cause(Code.CLIENT, type(exc).__name__))
         return failure
@@ -87,7 +87,7 @@ class QueueProbe(BlockingProbe):
         return Reading(int(seconds * 1e6), length, wait, obstacle and obstacle.value)
 
     def close(self) -> None:
-        if self._connection is None:  # never used here, or the broker is away and would delay the shutdown
+        if not self._was_reached:  # never used here, or the broker is away and would delay the shutdown
             return
         with suppress(StoreUnavailable, ConfigurationError), self._hold_state(), self._connect() as connection:
             state = self._state
@@ -95,21 +95,17 @@ class QueueProbe(BlockingProbe):
             if is_ours and (self._address.is_redis or not state.sent) and self._task.withdraw(connection):
                 state.since = max(state.since, state.moved)
                 state.sent = 0.0
-        self._disconnect()
 
-    def _check_with_retry(self) -> Failure | None:
-        """Check the queue. A kept connection may have been closed meanwhile, so its failure does not count."""
-        while True:
-            was_connected = self._connection is not None
-            try:
-                with self._connect() as connection:
-                    cause = self._check(connection)
-            except (StoreUnavailable, ConfigurationError) as exc:
-                self._disconnect()
-                if not was_connected:
-                    return Failure(describe_broker_error(exc, self.host))
-            else:
-                return Failure(cause) if cause else None
+    def _check_as_new_client(self) -> Failure | None:
+        """A broker that is full, or has a new password, would go on serving a connection that it has."""
+        try:
+            with self._connect() as connection:
+                cause = self._check(connection)
+        except (StoreUnavailable, ConfigurationError) as exc:
+            self._was_reached = False
+            return Failure(describe_broker_error(exc, self.host))
+        self._was_reached = True
+        return Failure(cause) if cause else None
 
     def _check(self, connection: Connection) -> Cause | None:
         state = self._state
@@ -400,16 +396,8 @@ class QueueProbe(BlockingProbe):
         target = self._target
         return make_probe_task(self._address, self._queue.name, target.key, target.interval, self._state.generation)
 
-    @contextmanager
-    def _connect(self) -> Iterator[Connection]:
-        self._connection = self._connection or next(open_connections(self._address, self._target.timeout / 3))
-        with translate_errors():
-            yield self._connection
-
-    def _disconnect(self) -> None:
-        if self._connection:
-            close(self._connection)
-        self._connection = None
+    def _connect(self) -> AbstractContextManager[Connection]:
+        return connect(self._address, self._target.timeout / 3)
 
     @contextmanager
     def _hold_state(self) -> Iterator[None]:

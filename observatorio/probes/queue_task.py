@@ -20,6 +20,7 @@ from comun.brokers.address import BrokerAddress
 from comun.brokers.bindings import find_other_locations, pick_nearest_location, read_own_location
 from comun.brokers.connection import get_redis_channel, make_redis_client
 from comun.brokers.health import PROBE_ID_PREFIX
+from comun.brokers.limits import name_client_limit
 from comun.brokers.obstacles import PROBE_TASK, REPLY_TASK
 from comun.brokers.queues import list_queue_keys, read_queue_state
 from comun.causes import Cause, Code
@@ -216,6 +217,8 @@ def make_probe_task(address: BrokerAddress, queue: str, key: str, interval: floa
 
 def describe_broker_error(exc: Exception, host: str) -> Cause:
     """Name the error without its message, which may quote the address."""
+    if limit := name_client_limit(exc.__cause__):
+        return Cause(Code.BROKER, f"{Code.REFUSED.value} {limit}")
     if network := classify_network_error(exc, host):
         return Cause(Code.BROKER, f"{network.code.value} {network.detail}".strip())
     return Cause(Code.BROKER, type(exc.__cause__ or exc).__name__)

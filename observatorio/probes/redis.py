@@ -1,32 +1,69 @@
 """The probe of a `redis://` or `rediss://` target."""
 
+import time
+from math import inf
+from typing import Any
 from urllib.parse import urlsplit
 
 import redis
+from redis.maint_notifications import MaintNotificationsConfig
 
+from comun.brokers.limits import name_client_limit
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
+from comun.http.network import CIPHERS
 from comun.store import refusal
 from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
 from observatorio.probes.event_loop import MAX_PROBES
 from observatorio.probes.failures import Failure, classify_network_error, classify_timeout
 
+BURST = 0.05  # seconds after a new connection in which checks may share old ones; below the shortest `interval`
+
 
 class RedisProbe(BlockingProbe):
-    """Available if the server answers PING."""
+    """Available if the server answers PING on a new connection.
+
+    A server that is full, or has a new password, goes on serving the connections that it has.
+    """
 
     def __init__(self, url: str, timeout: float, most_stuck: int) -> None:
         super().__init__(most_stuck)
-        self.host = urlsplit(url).hostname or ""
+        parts = urlsplit(url)
+        self.host = parts.hostname or ""
         self._timeout = timeout
-        self._client = redis.Redis.from_url(
-            url, socket_timeout=timeout, socket_connect_timeout=timeout, max_connections=MAX_PROBES
-        )
+        options: dict[str, Any] = {"socket_timeout": timeout, "socket_connect_timeout": timeout}
+        # Each of these would cost every check a round trip.
+        options |= {"driver_info": None, "maint_notifications_config": MaintNotificationsConfig(enabled=False)}
+        if parts.scheme == "rediss":
+            options["ssl_ciphers"] = CIPHERS
+        self._pool = redis.ConnectionPool.from_url(url, max_connections=MAX_PROBES, **options)
+        self._client = redis.Redis(connection_pool=self._pool)
+        self._admitted_at = -inf  # monotonic seconds; when the server last took a new connection
+        self._shared_at = -inf  # when a check last used the pool
+
+    def _ping(self) -> bool:
+        """Under a load of checks, only some open a connection. One for each would use up this machine's ports."""
+        started = time.monotonic()
+        if started - self._admitted_at < BURST:
+            self._shared_at = started
+            return bool(self._client.ping())
+        if started - self._shared_at > BURST:
+            self._pool.disconnect(inuse_connections=False)
+        connection = self._pool.connection_class(**self._pool.connection_kwargs)
+        try:
+            connection.connect()
+            self._admitted_at = time.monotonic()
+            self.untimed = self._admitted_at - started  # `max_latency` is about the reply
+            connection.send_command("PING")
+            return connection.read_response() in (b"PONG", "PONG")
+        finally:
+            connection.disconnect()
 
     def call(self, check_id: str) -> Failure | None:
+        self.untimed = 0.0
         try:
-            return None if self._client.ping() else Failure(Cause(Code.PROTOCOL, "PING"))
+            return None if self._ping() else Failure(Cause(Code.PROTOCOL, "PING"))
         except redis.TimeoutError as exc:
             return Failure(classify_timeout(exc, self.host, self._timeout), exc)
         except redis.ResponseError as exc:
@@ -34,6 +71,8 @@ class RedisProbe(BlockingProbe):
         except (redis.AuthenticationError, redis.BusyLoadingError) as exc:  # error replies, despite their base class
             return Failure(Cause(Code.STATUS, f"Redis {type(exc).__name__}"), exc)
         except redis.ConnectionError as exc:
+            if limit := name_client_limit(exc):
+                return Failure(Cause(Code.REFUSED, limit), exc)
             return Failure(classify_network_error(exc, self.host) or Cause(Code.CONNECTION, "EOF"), exc)
         except Exception as exc:  # noqa: BLE001 redis-py raises all kinds of errors for another protocol's replies
             return Failure(classify_network_error(exc, self.host) or Cause(Code.PROTOCOL, "≠ Redis"), exc)

@@ -7,7 +7,7 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from comun.causes import Cause, CauseJson
+from comun.causes import Cause, CauseJson, is_warning
 from comun.json_types import Amount, Count, Keywords
 from comun.messages import Status
 
@@ -56,12 +56,17 @@ class Incident:
     uptime_before: float | None = None  # observed seconds from the previous recovery to `first_failure`
     was_up: bool = True  # False if the target was down from its first answer
     removed: bool = False  # it ended because the target was no longer watched: `recovered` is only that moment
-    escalated: float | None = None  # the first real failure, if the target was down only for a warning until then
+    escalated: float | None = None  # the start of the current real outage, if it followed a warning
     escalation_cause: Cause | None = None
+    ended_outages: int = 0  # real outages that ended while a warning kept the target down
 
     @property
     def is_open(self) -> bool:
         return self.recovered is None
+
+    @property
+    def is_only_warned(self) -> bool:
+        return self.is_open and self.escalated is None and (is_warning(self.cause) or self.ended_outages > 0)
 
     @property
     def duration(self) -> float | None:

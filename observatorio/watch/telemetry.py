@@ -89,10 +89,12 @@ class Exporter:
     def _send(self) -> None:
         import requests  # noqa: PLC0415 takes 50 ms to import, and only trace export needs it
 
+        from observatorio.watch.alerts import https  # noqa: PLC0415 likewise
+
         while not self._batches.empty():
             checks = self._batches.get_nowait()
             try:
-                requests.post(self._address, json=encode_traces(checks), timeout=TIMEOUT).raise_for_status()
+                https.request("POST", self._address, json=encode_traces(checks), timeout=TIMEOUT).raise_for_status()
             except requests.RequestException as exc:
                 log.warning("traces=lost count=%d reason=%s", len(checks), type(exc).__name__)
 

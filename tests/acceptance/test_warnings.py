@@ -1,4 +1,4 @@
-"""A target that is down only for a warning really fails, and each channel says so."""
+"""Outages that are easy to miss, behind a warning or between good checks, and the alerts that they raise."""
 
 import ssl
 import threading
@@ -6,6 +6,7 @@ import time
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from itertools import cycle
 
 import requests
 import trustme
@@ -19,6 +20,9 @@ TARGET = '[[target]]\nname = "{}"\nurl = "{}"\ninterval = "300ms"\ntimeout = "20
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
         status = self.server.status
+        if self.path == "/flaky":
+            status = next(self.server.turns)
+            self.server.served.append(status)
         time.sleep(self.server.delay)  # the site's slowness
         self.send_response(status)
         self.send_header("Content-Length", "0")
@@ -29,6 +33,7 @@ class Handler(BaseHTTPRequestHandler):
 def serve_site(*, certificate=None, delay=0.0):
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         server.status, server.delay = 200, delay
+        server.turns, server.served = cycle([200, 503]), []
         if certificate:
             context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
             certificate.configure_cert(context)
@@ -38,7 +43,7 @@ def serve_site(*, certificate=None, delay=0.0):
         server.shutdown()
 
 
-def test_an_outage_behind_an_expiring_certificate_or_a_slow_answer_is_alerted_once(launch_suite, tmp_path):
+def test_each_outage_behind_an_expiring_certificate_or_a_slow_answer_is_alerted_once(launch_suite, tmp_path):
     authority = trustme.CA()
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     expiring = authority.issue_cert("127.0.0.1", not_after=datetime.now(UTC) + timedelta(days=5))
@@ -67,15 +72,51 @@ def test_an_outage_behind_an_expiring_certificate_or_a_slow_answer_is_alerted_on
         incidents = requests.get(f"{suite.url}/api/incidents", timeout=60).json()["incidents"]
         metrics = requests.get(f"{suite.url}/metrics", timeout=60).text
 
-        (tmp_path / "targets.toml").write_text(text.replace('"10ms"', '"19s"'))
+        for count, status in enumerate([200, 503], 3):
+            slow.status = status
+            wait_until(lambda count=count: len(list_alerts("slow")) == count, 60)
+
+        (tmp_path / "targets.toml").write_text(text.replace('"10ms"', '"19s"').replace("300ms", "301ms"))
+        wait_until(lambda: requests.get(f"{suite.url}/api/targets/slow", timeout=60).json()["interval"] > 0.3, 60)
+        failures = count_failures("slow")
+        wait_until(lambda: count_failures("slow") > failures + 6, 60)  # the receptor has read the edit too
         slow.status = 200
-        wait_until(lambda: len(list_alerts("slow")) == 3, 60)
+        wait_until(lambda: list_alerts("slow")[-1][0] == "flip", 60)
 
     assert list_alerts("site") == [("flip", "certificate"), ("reminder", "refused")]
-    assert list_alerts("slow") == [("flip", "latency"), ("reminder", "status"), ("flip", "latency")]
-    opening, escalation, recovery = (alert for alert in world.alerts if alert["target"] == "slow")
+    assert list_alerts("slow") == [
+        *(("flip", "latency"), ("reminder", "status"), ("reminder", "latency"), ("reminder", "status")),
+        ("flip", "latency"),
+    ]
+    opening, escalation, relief, relapse, recovery = (alert for alert in world.alerts if alert["target"] == "slow")
     assert "escalated" not in opening
-    assert opening["first_failure"] == escalation["first_failure"] < escalation["escalated"] == recovery["escalated"]
+    assert opening["first_failure"] == escalation["first_failure"] < escalation["escalated"] == relief["escalated"]
+    assert relief["escalated"] < relief["recovered"] < relapse["escalated"] == recovery["escalated"]
+    assert relief["message"].startswith("Recuperado, con un aviso: slow")
+    assert not relief["resolved"]
     assert escalation["message"].startswith("Caído, y ya no es solo un aviso: slow")
     assert sorted(incident["cause"]["code"] for incident in incidents) == ["certificate", "latency"]
     assert 'suite_target_escalation_timestamp_seconds{cause="refused",target="site"}' in metrics
+
+
+def test_a_site_that_fails_every_second_check_is_one_incident_through_a_restart(launch_suite, tmp_path):
+    with serving_world() as world, serve_site() as site:
+        (tmp_path / "targets.toml").write_text(TARGET.format("site", f"http://127.0.0.1:{site.server_port}/flaky", ""))
+        suite = launch_suite(ALERT_WEBHOOK=f"{world.url}/alerts", TARGETS=str(tmp_path / "targets.toml")).wait_ready()
+        wait_until(lambda: world.list_alerts("site"), 60)
+        assert site.served.count(503) >= 5
+
+        suite.run("restart", "monitor")
+        served = len(site.served)
+        wait_until(lambda: len(site.served) > served + 25, 60)
+        row = requests.get(f"{suite.url}/api/targets/site", headers={"Accept-Language": "en"}, timeout=60).json()
+        assert world.list_alerts("site") == ["unavailable"]
+
+        site.turns = cycle([200])
+        wait_until(lambda: len(world.list_alerts("site")) == 2, 60)
+        assert site.served[-20:].count(503) <= 1
+
+    assert world.list_alerts("site") == ["unavailable", "available"]
+    assert "(HTTP 503); fallaron 5 de las últimas " in world.alerts[0]["message"]
+    assert row["state"] == "down"
+    assert row["cause"]["text"].startswith("unexpected status code (HTTP 503); 10 of the last ")

@@ -54,16 +54,16 @@ class RabbitMQ:
 
     def have_memory(self, share: float) -> None:
         """Set the memory high watermark; a value near zero triggers the memory alarm."""
-        self._control("set_vm_memory_high_watermark", str(share))
+        self.control("set_vm_memory_high_watermark", str(share))
 
     def configure(self, text: str) -> None:
         """Write a `name = number` line as the configuration file, and apply it without a restart."""
         path = Path(f"{self.environment['RABBITMQ_CONFIG_FILE']}.conf")
         if not path.exists() or path.read_text() != f"{text}\n":
             path.write_text(f"{text}\n")
-            self._control("eval", f"application:set_env(rabbit, {text.replace(' =', ',')}).")
+            self.control("eval", f"application:set_env(rabbit, {text.replace(' =', ',')}).")
 
-    def _control(self, *words: str) -> None:
+    def control(self, *words: str) -> None:
         argv = [str(SERVER.with_name("rabbitmqctl")), "-n", self.environment["RABBITMQ_NODENAME"], *words]
         subprocess.run(argv, env=self.environment, check=True, capture_output=True)
 

@@ -111,12 +111,14 @@ def post(address: str, alert: Mapping[str, Any]) -> None:
     """
     import requests  # noqa: PLC0415 takes 50 ms to import, and only webhooks need it
 
+    from observatorio.watch.alerts import https  # noqa: PLC0415 likewise
+
     parts = urlsplit(address)
     headers = {}
     if login := encode_wide_login(unquote(parts.username or ""), unquote(parts.password or "")):
         address = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
         headers = {"Authorization": login}
-    response = requests.post(address, json=alert, headers=headers, timeout=TIMEOUT, allow_redirects=False)
+    response = https.request("POST", address, json=alert, headers=headers, timeout=TIMEOUT, allow_redirects=False)
     if not 200 <= response.status_code < 300:
         raise requests.HTTPError(f"status {response.status_code}", response=response)
 

@@ -16,6 +16,7 @@ UNCONFIRMED_PAUSES = (0.0, 30.0, 300.0, 3_600.0, math.inf)
 SHORTEST_UNANSWERED_PAUSE = 30.0  # seconds
 LONGEST_UNANSWERED_PAUSE = 3_600.0
 PROGRESS = "progress"  # the key that a stored alert has besides its own
+_LATE_WARNING = "/warning"
 
 
 @runtime_checkable
@@ -169,14 +170,45 @@ def is_pager(deliver: object) -> bool:
     return isinstance(deliver, Resumable) and deliver.is_pager
 
 
+def plan_keys(alert: Mapping[str, Any]) -> dict[str, bool]:
+    """Return the suffix of each pager's key that an alert is about, and whether it leaves that key open.
+
+    A service drops the repeats of a key, so the warning and each real outage have their own. Whichever opened the
+    incident has no suffix.
+    """
+    warning = _LATE_WARNING if alert.get("began_as_outage") else ""
+    outage = _name_escalation(alert)
+    if _ends_incident(alert):
+        return dict.fromkeys([outage or warning, warning, ""], False)
+    if alert.get("recovered"):
+        return {outage: False} if outage else {"": False, _LATE_WARNING: True}
+    return {outage or warning: True}
+
+
+def _ends_incident(alert: Mapping[str, Any]) -> bool:
+    return alert.get("status") in ("available", "removed")
+
+
+def _name_escalation(alert: Mapping[str, Any]) -> str:
+    return f"/escalation{alert.get('ended_outages', '')}" if alert.get("escalated") else ""
+
+
+def list_replaced_subjects(alert: Mapping[str, Any], *, per_incident: bool) -> set[str]:
+    """Return an alert's subject, and that of the real outage which it ends together with the incident."""
+    subject = name_subject(alert, per_incident=per_incident)
+    is_last = per_incident and _ends_incident(alert)
+    return {subject, subject + _name_escalation(alert)} if is_last else {subject}
+
+
 def name_subject(alert: Mapping[str, Any], *, per_incident: bool) -> str:
     """Return what an alert is about. It replaces an undelivered alert with the same subject.
 
-    In a chat, an old "recovered" must not follow a new "down". A pager needs the end of each incident: `per_incident`.
+    In a chat, an old "recovered" must not follow a new "down". A pager needs the end of each incident, and of each
+    real outage in it: `per_incident`.
     """
     target = alert.get("target", DEFAULT)
     if per_incident:
-        return f"{target}/{alert.get('first_failure')}"
+        return f"{target}/{alert.get('first_failure')}" + ("" if _ends_incident(alert) else _name_escalation(alert))
     if target:
         return str(target)
     code = alert["cause"]["code"]

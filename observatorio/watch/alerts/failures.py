@@ -174,23 +174,17 @@ def describe(failure: Exception) -> str:
         return _("código de salida {code}", code=failure.returncode)
     for cause in _list_causes(failure):
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return _describe_certificate_error(cause, is_http=cause is not failure)
+            return _describe_certificate_error(cause)
         if isinstance(cause, OSError) and cause.errno:
             return f"{type(failure).__name__}: {reason(cause)}"
     return type(failure).__name__
 
 
-def _describe_certificate_error(error: ssl.SSLCertVerificationError, *, is_http: bool) -> str:
-    """Describe a server's certificate. requests, which wraps this error, reads another variable than smtplib does."""
+def _describe_certificate_error(error: ssl.SSLCertVerificationError) -> str:
     problem = _("el certificado del servidor no es válido ({why})", why=error.verify_message.rstrip("."))
     if error.verify_code not in _UNKNOWN_ISSUER_CODES:  # trust would not cure a wrong name or a past date
         return problem
-    return _(
-        "{problem}; para confiar en él, ponga en {variable} un archivo PEM que lo contenga, junto con las demás "
-        "autoridades que necesite",
-        problem=problem,
-        variable="REQUESTS_CA_BUNDLE" if is_http else "SSL_CERT_FILE",
-    )
+    return _("{problem}; para confiar en él, ponga en SSL_CERT_FILE un archivo PEM que lo contenga", problem=problem)
 
 
 def _is_missing_reply(error: BaseException) -> bool:

@@ -15,6 +15,7 @@ from apprise.plugins.jira import JIRA_API_LOOKUP
 from apprise.plugins.opsgenie import OPSGENIE_API_LOOKUP
 
 from comun.config.targets import DEFAULT
+from observatorio.watch.alerts import https
 
 KEY_ATTRIBUTES = {  # Apprise's plugin → its attribute for the service's key of an incident
     "NotifyFireHydrant": "dedup",
@@ -32,8 +33,6 @@ KEY_ATTRIBUTES = {  # Apprise's plugin → its attribute for the service's key o
 }
 _ALERT_APIS = {"NotifyJira": JIRA_API_LOOKUP, "NotifyOpsgenie": OPSGENIE_API_LOOKUP}  # addresses by region
 _ACTION_PATHS = {"close": "/close", "acknowledge": "/acknowledge", "note": "/notes", "delete": ""}
-_CLOSING_STATUSES = ("available", "removed")
-_ESCALATION = "/escalation"
 
 
 class Pager:
@@ -69,7 +68,7 @@ class Pager:
         if action not in _ACTION_PATHS:
             return False
         plugin.throttle()  # the service works asynchronously, and must have created the alert first
-        response = requests.request(
+        response = https.request(
             "DELETE" if action == "delete" else "POST",
             f"{self._addresses[plugin.region_name]}/{quote(plugin.alias, safe='')}{_ACTION_PATHS[action]}",
             params={"identifierType": "alias"},
@@ -84,18 +83,8 @@ class Pager:
         return True
 
 
-def list_key_suffixes(alert: Mapping[str, Any]) -> list[str]:
-    """Return a suffix for each key that an alert opens or closes.
-
-    A service drops the repeats of a key. So a real failure after a warning gets a second key, and the end closes both.
-    """
-    if not alert.get("escalated"):
-        return [""]
-    return [_ESCALATION, ""] if alert["status"] in _CLOSING_STATUSES else [_ESCALATION]
-
-
-def list_steps(alert: Mapping[str, Any]) -> list[NotifyType]:
+def list_steps(alert: Mapping[str, Any], *, is_open: bool) -> list[NotifyType]:
     """Return what to send to a pager: a failure opens the incident, and a success closes it. A test does both."""
     if alert["kind"] == "test":
         return [NotifyType.WARNING, NotifyType.SUCCESS]
-    return [NotifyType.SUCCESS if alert["status"] in _CLOSING_STATUSES else NotifyType.FAILURE]
+    return [NotifyType.FAILURE if is_open else NotifyType.SUCCESS]

@@ -16,12 +16,16 @@ from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial, wraps
 from http import HTTPStatus
+from types import SimpleNamespace
 from typing import Any
 
 import requests
+from apprise.plugins.email import smtp
 
+from comun.http.network import make_alert_context
 from observatorio.watch.alerts.delivery import hash_values
 from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed, read_requested_wait
+from observatorio.watch.alerts.https import configure_tls
 
 _current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
 _send_request = requests.Session.send
@@ -192,6 +196,7 @@ def _send_and_note_response(
     if tracker is None:
         return _send_request(session, request, **options)
     tracker.has_used_http = True
+    configure_tls(session)
     response = _send_request(session, request, **options)
     wait = 0.0 if response.ok else read_requested_wait(response, time.time(), is_streamed=bool(options.get("stream")))
     for recipient in _list_concerned():
@@ -206,6 +211,8 @@ def _is_outside_plugin(_record: logging.LogRecord) -> bool:
 
 # Plugins call `requests.post` and drop the response, so there is no session on which to register a hook.
 requests.Session.send = _send_and_note_response  # type: ignore[method-assign, assignment]
+# The mail plugin takes no TLS context either.
+vars(smtp)["ssl"] = SimpleNamespace(**{**vars(ssl), "create_default_context": make_alert_context})
 logging.getLogger("urllib3.connectionpool").addFilter(_is_outside_plugin)  # it logs paths, which may hold a token
 _plugin_log = logging.getLogger("apprise")
 _plugin_log.propagate = False

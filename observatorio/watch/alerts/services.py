@@ -19,6 +19,7 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
+from observatorio.watch.alerts.delivery import plan_keys
 from observatorio.watch.alerts.failures import (
     DeliveryFailed,
     FailureKind,
@@ -28,7 +29,7 @@ from observatorio.watch.alerts.failures import (
     classify_status,
 )
 from observatorio.watch.alerts.logins import RenewalPolicy, forget_unencrypted_rooms, keep_login_between_retries
-from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_key_suffixes, list_steps
+from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES, Pager, list_steps
 from observatorio.watch.alerts.recipients import Recipient, RecipientTracker, read_smtp_code, track_recipients
 from observatorio.watch.alerts.wording import build_message, describe_alert, is_escalated_outage
 
@@ -147,10 +148,10 @@ class Service:
             send_message(_choose_type(alert), timeout=timeout)
             return
         failures = []
-        for suffix in list_key_suffixes(alert):
+        for suffix, is_open in plan_keys(alert).items():
             self._pager.select_incident(alert, suffix)
             try:
-                for step in list_steps(alert):
+                for step in list_steps(alert, is_open=is_open):
                     if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
                         send_message(step, timeout=timeout, key_suffix=suffix)
             except OSError as exc:  # a service may refuse to close a key that it never got; still close the other
@@ -282,7 +283,7 @@ def _was_cut_off(recipient: Recipient) -> bool:
 def _choose_type(alert: Mapping[str, Any]) -> apprise.NotifyType:
     if alert["kind"] in ("test", "removed"):
         return apprise.NotifyType.INFO
-    if alert["status"] == "available":
+    if alert["status"] == "available" or alert.get("recovered"):
         return apprise.NotifyType.SUCCESS
     is_repeat = alert["kind"] == "reminder" and not is_escalated_outage(alert)
     return apprise.NotifyType.WARNING if is_repeat else apprise.NotifyType.FAILURE

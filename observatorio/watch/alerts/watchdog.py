@@ -26,6 +26,7 @@ from urllib.parse import unquote, urlsplit
 from comun import files, store
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
+from comun.http.network import make_alert_context
 from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import entries, heartbeat, monitoring
@@ -255,7 +256,7 @@ def ping(url: str) -> str:
         request = urllib.request.Request(parts._replace(netloc=host).geturl(), headers=headers)  # noqa: S310 http(s)
         if login:
             request.add_unredirected_header("Authorization", f"Basic {b64encode(unquote(login).encode()).decode()}")
-        urllib.request.urlopen(request, timeout=channels.TIMEOUT).close()  # noqa: S310 likewise
+        urllib.request.urlopen(request, timeout=channels.TIMEOUT, context=make_alert_context()).close()  # noqa: S310 likewise
     except urllib.error.HTTPError as exc:
         return f"HTTP {exc.code}"
     except (OSError, ValueError, http.client.HTTPException) as exc:

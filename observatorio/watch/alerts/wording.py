@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from datetime import datetime
 from typing import Any
 
-from comun.causes import WARNINGS, Cause, Code
+from comun.causes import WARNINGS, Cause, Code, Share
 from comun.config.durations import spoken
 from comun.config.settings import get_user_environment
 from comun.config.targets import DEFAULT
@@ -72,6 +72,8 @@ def build_title(alert: Mapping[str, Any]) -> str:
         return _("Recuperado: {name}", name=name)
     if alert["kind"] == "removed":
         return _("Ya no se vigila: {name}", name=name)
+    if alert.get("recovered"):
+        return _("Recuperado, con un aviso: {name}", name=name)
     if is_escalated_outage(alert):
         return _("Caído, y ya no es solo un aviso: {name}", name=name)
     return _("Sigue caído: {name}", name=name) if alert["kind"] == "reminder" else _("Caído: {name}", name=name)
@@ -79,7 +81,7 @@ def build_title(alert: Mapping[str, Any]) -> str:
 
 def is_escalated_outage(alert: Mapping[str, Any]) -> bool:
     """Return whether a reminder reports a real failure of a target that had been down only for a warning."""
-    if alert["kind"] != "reminder" or not alert.get("escalated"):
+    if alert["kind"] != "reminder" or not alert.get("escalated") or alert.get("recovered"):
         return False
     return not alert["cause"] or alert["cause"]["code"] not in WARNINGS
 
@@ -92,6 +94,9 @@ def _build_body(alert: Mapping[str, Any]) -> str:
     times |= {_("Recuperado"): alert["since"]} if is_up else {_("Detectado"): alert.get("detected")}
     times |= {_("Fallo real"): alert.get("escalated")}
     duration = alert.get("duration")
+    if recovered := alert.get("recovered"):
+        times |= {_("Detectado"): None, _("Recuperado"): recovered}
+        duration = max(0.0, recovered - alert.get("escalated", alert["since"]))
     rows = {
         _("Dirección"): alert.get("address"),
         _("Causa"): _describe_cause(alert),
@@ -113,5 +118,6 @@ def _describe_cause(alert: Mapping[str, Any]) -> str:
         if alert.get("target", DEFAULT) is None:
             return describe_stoppage(cause["code"], cause["detail"])
         if cause["code"] in list(Code):
-            return Cause(Code(cause["code"]), cause["detail"]).describe()
+            share = Share(cause["failed_checks"], cause["recent_checks"]) if "failed_checks" in cause else None
+            return Cause(Code(cause["code"]), cause["detail"], share).describe()
     return _(Status.UNANSWERED.text) if alert["status"] == "unanswered" else ""

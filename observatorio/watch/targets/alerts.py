@@ -12,7 +12,7 @@ from dataclasses import replace
 from math import inf
 from typing import Literal, NotRequired, TypedDict
 
-from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson
+from comun.causes import SIMULATED, UNRECORDED, Cause, CauseJson, is_warning
 from comun.checks import Check
 from comun.config.targets import DEFAULT
 from comun.i18n.language import _
@@ -21,7 +21,7 @@ from comun.messages import Status
 from observatorio.watch.alerts.wording import build_message, format_local_time
 from observatorio.watch.incidents import Incident, measure_interval
 from observatorio.watch.targets.events import Event, make_event
-from observatorio.watch.targets.state import NO_PAUSE, Flip, Pause, TargetState, Thresholds, apply_check
+from observatorio.watch.targets.state import NO_PAUSE, Flip, Pause, Severity, TargetState, Thresholds, apply_check
 
 
 class Alert(TypedDict):
@@ -35,7 +35,10 @@ class Alert(TypedDict):
     cause: NotRequired[CauseJson | None]  # on recovery, that of the incident that ends
     first_failure: NotRequired[float | None]  # of the incident
     detected: NotRequired[float | None]  # when the monitor decided on `status`
-    escalated: NotRequired[float]  # the incident's first real failure, if it had been only a warning
+    escalated: NotRequired[float]  # the start of the real outage, if it followed a warning
+    recovered: NotRequired[float]  # the end of the real outage, if a warning keeps the target down
+    ended_outages: NotRequired[int]  # earlier ones of the incident
+    began_as_outage: NotRequired[bool]  # the incident's warning came after its first outage
     address: NotRequired[str | None]  # without secrets
     duration: NotRequired[float | None]  # of the incident that ends
     resolved: NotRequired[bool]  # whether it closes the earlier alerts of its target
@@ -155,6 +158,17 @@ def build_reminder(receptor: TargetState, target: str = DEFAULT) -> Alert:
     return _add_escalation(alert, incident if incident and incident.is_open else None)
 
 
+def build_severity_alert(flip: Flip, incident: Incident) -> Alert:
+    """Return the reminder that a real outage begins or ends. `incident` is as it was before the flip."""
+    if flip.severity is Severity.OUTAGE:
+        return build_escalation_alert(replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
+    warning = flip.cause or (incident.cause if is_warning(incident.cause) else None)
+    state = TargetState(incident.status, round(incident.first_failure * 1e6), cause=warning, incident=incident)
+    values = {"target": incident.target, "time": format_local_time(flip.at / 1e6)}
+    text = _("El destino «{target}» funciona de nuevo desde {time}, con un aviso", **values)
+    return {**build_reminder(state, incident.target), "text": _append_cause(text, warning), "recovered": flip.at / 1e6}
+
+
 def build_escalation_alert(incident: Incident) -> Alert:
     """Return the reminder that a target, which was down only for a warning, has really failed."""
     since = round(incident.first_failure * 1e6)
@@ -180,9 +194,11 @@ def build_removal_alert(incident: Incident, now: float) -> Alert:
 
 
 def _add_escalation(alert: Alert, incident: Incident | None) -> Alert:
-    if incident is None or incident.escalated is None:
-        return alert
-    return {**alert, "escalated": incident.escalated}
+    if incident and incident.escalated is not None:
+        alert = {**alert, "escalated": incident.escalated}
+    if incident and incident.ended_outages:
+        alert = {**alert, "ended_outages": incident.ended_outages, "began_as_outage": not is_warning(incident.cause)}
+    return alert
 
 
 def complete_alert(alert: Alert, address: str | None) -> Alert:

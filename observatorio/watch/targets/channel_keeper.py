@@ -8,6 +8,7 @@ from typing import cast
 import redis
 
 from comun import store
+from comun.causes import is_warning
 from comun.config.settings import Settings
 from comun.i18n.language import current, use_session_language
 from comun.store import Command, entries
@@ -86,7 +87,11 @@ class ChannelKeeper:
             incident = states.of(key).incident
             if incident is None or not incident.is_open or (target.name, incident.first_failure) in pending:
                 continue
-            if told_until is None or (incident.detected or 0) >= told_until:
+            if incident.ended_outages and not is_warning(incident.cause):  # the outage that opened it is over
+                if incident.is_only_warned:
+                    reminder = alerts.build_reminder(states.of(key), target.name)
+                    missed.append(alerts.complete_alert(reminder, target.address))
+            elif told_until is None or (incident.detected or 0) >= told_until:
                 flip = Flip(round(incident.first_failure * 1e6), None, incident.status, incident.cause)
                 missed.append(
                     alerts.complete_alert(alerts.build_flip_alert(flip, target.name, incident), target.address)

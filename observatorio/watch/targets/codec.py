@@ -11,6 +11,7 @@ from comun.messages import Status
 from comun.store import entries
 from observatorio.watch.incidents import Incident
 from observatorio.watch.targets.state import OUTCOMES_KEPT, TargetState
+from observatorio.watch.targets.window import Lapse, Window
 
 
 def encode_state(value: TargetState | Incident) -> str:
@@ -21,7 +22,9 @@ def decode_state(text: str) -> TargetState:
     """Decode a state. Fields that an earlier release did not store get their defaults."""
     values = json.loads(text)
     status = values.pop("status")
-    return TargetState(None if status is None else Status(status), **_parse_fields(values, _STATE))
+    values.pop("was_only_warned", None)  # earlier releases kept it set through a real outage
+    state = TargetState(None if status is None else Status(status), **_parse_fields(values, _STATE))
+    return replace(state, is_only_warned=state.incident.is_only_warned) if state.incident else state
 
 
 def decode_incident(text: str) -> Incident:
@@ -73,6 +76,12 @@ def _parse_outcomes(value: str) -> str:
     return value
 
 
+def _parse_window(values: list[Any]) -> Window:
+    stored_lapses, is_tripped, recovered = values
+    lapses = tuple(Lapse(_parse_count(age), _parse_microseconds(at)) for age, at in stored_lapses)
+    return Window(lapses, _parse_flag(is_tripped), _parse_microseconds(recovered))
+
+
 def _parse_failure(value: int) -> Status:
     if Status(value) not in (Status.UNAVAILABLE, Status.UNANSWERED):
         raise ValueError("not a failure")
@@ -80,10 +89,12 @@ def _parse_failure(value: int) -> Status:
 
 
 _STATE: dict[str, Callable[[Any], object]] = {
-    **dict.fromkeys(("since", "against_since", "checked", "failed", "real_failures_since"), _parse_microseconds),
+    **dict.fromkeys(("since", "against_since", "checked", "failed"), _parse_microseconds),
+    **dict.fromkeys(("working_since", "real_failures_since"), _parse_microseconds),
+    **dict.fromkeys(("window", "real_window"), _parse_window),
     **dict.fromkeys(("against", "failing", "incidents", "latency", "unobserved", "against_unobserved"), _parse_count),
     **dict.fromkeys(("queue_length", "queue_wait", "queue_obstacle", "working", "real_failures"), _parse_count),
-    "was_only_warned": _parse_flag,
+    "is_only_warned": _parse_flag,
     **dict.fromkeys(("last", "overdue"), _parse_id),
     "said": entries.parse_time,
     "outcomes": _parse_outcomes,
@@ -97,6 +108,7 @@ _INCIDENT: dict[str, Callable[[Any], object]] = {
     ),
     "target": entries.parse_text,
     "status": _parse_failure,
+    "ended_outages": _parse_count,
     **dict.fromkeys(("was_up", "removed"), _parse_flag),
     **dict.fromkeys(("cause", "escalation_cause"), causes.unpack),
 }

@@ -31,9 +31,9 @@ from observatorio.watch.targets.state import (
     Flip,
     Pause,
     TargetState,
-    apply_escalation,
     apply_flip,
     apply_named_answers,
+    apply_severity,
     update_unobserved,
 )
 from observatorio.watch.targets.storage import States, TargetStore
@@ -188,10 +188,12 @@ class TargetWatcher:
     ) -> TargetState:
         """Turn a target's flips into incidents and alerts. Return its new state."""
         for flip in flips:
-            if flip.is_escalation:
-                state = self._escalate(target, state, flip, now, changes)
-                continue
             previous = state.incident
+            if flip.severity:
+                if previous and previous.is_open:
+                    changes.add_alert(alerts.build_severity_alert(flip, previous), target)
+                    state = replace(apply_severity(state, flip), said=now)
+                continue
             state = replace(apply_flip(state, target.name, flip, now), said=now)
             incident = state.incident if state.incident != previous else None
             changes.add_alert(alerts.build_flip_alert(flip, target.name, incident), target)
@@ -200,15 +202,6 @@ class TargetWatcher:
             if target.name == DEFAULT and flip.before is not None:
                 changes.events.append(alerts.build_flip_event(flip))
         return state
-
-    def _escalate(
-        self, target: WatchedTarget, state: TargetState, flip: Flip, now: float, changes: _Changes
-    ) -> TargetState:
-        escalated_state = apply_escalation(state, flip)
-        if escalated_state is state or escalated_state.incident is None:
-            return state
-        changes.add_alert(alerts.build_escalation_alert(escalated_state.incident), target)
-        return replace(escalated_state, said=now)
 
     def _remind(self, target: WatchedTarget, state: TargetState, now: float, changes: _Changes) -> TargetState:
         is_known_down = state.label == "down" and (target.is_default or not target.is_stale(state, now))

@@ -12,7 +12,7 @@ from comun.messages import Status
 from comun.store import Command, entries
 from comun.store.timeline import MAX_EVENTS
 from observatorio.counters.commands import push_items
-from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, name_subject
+from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, list_replaced_subjects, name_subject
 from observatorio.watch.targets.alerts import Alert
 from observatorio.watch.targets.codec import decode_state, encode_state
 from observatorio.watch.targets.events import ROLES, Event
@@ -87,6 +87,7 @@ class StoredBacklog:
         self._journal = journal
         self._channel = channel
         self._key = store.DEFERRED_ALERTS + channel
+        self._per_incident = per_incident
         self._name_subject = partial(name_subject, per_incident=per_incident)
         self._old_fields: dict[str, str] | None = None  # field → subject, where an earlier release named it otherwise
 
@@ -106,10 +107,11 @@ class StoredBacklog:
         if self._old_fields is None:
             self.list_deferred()
         subject = self._name_subject(delivery.alert)
-        old_fields = [field for field, old_subject in (self._old_fields or {}).items() if old_subject == subject]
+        replaced = list_replaced_subjects(delivery.alert, per_incident=self._per_incident)
+        old_fields = [field for field, old_subject in (self._old_fields or {}).items() if old_subject in replaced]
         commands: list[Command] = [
             ("LREM", _make_alerts_key(self._channel), -1, json.dumps(delivery.alert)),
-            ("HDEL", self._key, subject, *old_fields),
+            ("HDEL", self._key, *replaced, *old_fields),
         ]
         if not is_finished:
             commands.append(("HSET", self._key, subject, json.dumps(encode_delivery(delivery))))

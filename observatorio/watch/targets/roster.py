@@ -8,6 +8,7 @@ from comun.config.settings import Settings
 from comun.config.targets import DEFAULT, NO_TARGETS, Job, Target, Targets
 from comun.ids import DEFAULT_KEY
 from observatorio.watch.targets.state import TargetState, Thresholds
+from observatorio.watch.targets.window import compute_window_size
 
 MISSED_CHECKS = 3  # a target is unobserved once this many scheduled checks in a row have brought no answer
 PATH_TIME = 2.0  # seconds that a check may spend in the queues of a healthy suite
@@ -64,13 +65,15 @@ def build_roster(settings: Settings, targets: Targets = NO_TARGETS) -> dict[str,
 
 def _watch_named(target: Target, settings: Settings) -> WatchedTarget:
     job = target.probe if isinstance(target.probe, Job) else None
+    # A model fails at random on purpose, and a job's checks only repeat the result of its last run.
+    window = 0 if isinstance(target.probe, Model | Job) else compute_window_size(target.failures)
     return WatchedTarget(
         name=target.name,
         key=target.key,
         kind=target.kind,
         address=target.shown,
         interval=target.interval or None,
-        thresholds=Thresholds(target.failures, target.successes),
+        thresholds=Thresholds(target.failures, target.successes, window),
         objective=settings.monitor_target if target.objective is None else target.objective,
         longest_gap=max(MISSED_CHECKS * target.interval, settings.check_deadline) + target.timeout,
         is_simulated=isinstance(target.probe, Model),

@@ -3,12 +3,15 @@
 A single answer never changes a known state. A state change ("flip") takes `failures` consecutive failures to go down
 and `successes` consecutive successes to recover.
 
-A target that is down only for a warning, such as an expiring certificate, can still really fail. That is an
-*escalation*: it takes `failures` consecutive real failures, and changes no state.
+A named target also goes down when a quarter of its `Window` has failed, and then recovers once at most one has.
+
+A target that is down only for a warning, such as an expiring certificate, can still really fail, and work again. Such
+an outage follows the same rules, with warnings taken for successes. It changes the incident's `Severity`, and no state.
 """
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
@@ -17,6 +20,7 @@ from comun.checks import Check
 from comun.ids import requested_at
 from comun.messages import Status
 from observatorio.watch.incidents import Incident, measure_interval
+from observatorio.watch.targets.window import Window
 
 OUTCOMES_KEPT = 30
 OWN_FAILURES = (Code.CLIENT, Code.UNKNOWN_TARGET)  # the suite could not check the target, so its state is unknown
@@ -27,6 +31,7 @@ class Thresholds(NamedTuple):
 
     failures: int
     successes: int
+    window: int = 0  # answers; 0 exempts the target from the window's rule
 
 
 class Pause(NamedTuple):
@@ -37,6 +42,14 @@ class Pause(NamedTuple):
 
 
 NO_PAUSE = Pause()
+_EMPTY_WINDOW = Window()
+
+
+class Severity(Enum):
+    """What a target that stays down has come to."""
+
+    OUTAGE = auto()  # it really fails
+    WARNING = auto()  # it works again
 
 
 class Flip(NamedTuple):
@@ -47,7 +60,7 @@ class Flip(NamedTuple):
     after: Status
     cause: Cause | None = None
     unobserved: int = 0  # microseconds without answers during the state that ends
-    is_escalation: bool = False  # the target was down already, but only for a warning
+    severity: Severity | None = None  # if set, the state stays and only this changes
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +87,12 @@ class TargetState:
     queue_length: int | None = None  # of a queue target, at the last answer
     queue_wait: int | None = None
     queue_obstacle: int | None = None  # an `Obstacle`
-    working: int = 0  # consecutive answers without a real failure, while it is down
-    was_only_warned: bool = False  # in this outage, it has been down for a warning alone
-    real_failures: int = 0  # consecutive ones since then
+    window: Window = _EMPTY_WINDOW
+    real_window: Window = _EMPTY_WINDOW  # the same without warnings
+    is_only_warned: bool = False  # it is down, but works
+    working: int = 0  # consecutive answers without a real failure, in a real outage
+    working_since: int = 0
+    real_failures: int = 0  # consecutive ones, outside a real outage
     real_failures_since: int = 0
 
     @property
@@ -135,8 +151,7 @@ def apply_check(
         return state, []
     since = state.against_since if state.against else at
     state = replace(state, against=state.against + 1, against_since=since)
-    needed = 1 if state.is_unconfirmed else thresholds.successes if state.is_down else thresholds.failures
-    if state.against < needed and not is_persistent:
+    if not is_persistent and not _is_streak_enough(state, thresholds):
         return state, []
     after = replace(
         state, status=status, since=since, against=0, unobserved=state.against_unobserved, against_unobserved=0
@@ -146,6 +161,16 @@ def apply_check(
     return replace(after, said=state.said or at / 1e6), [
         Flip(since, state.status, status, check.cause, state.unobserved)
     ]
+
+
+def _is_streak_enough(state: TargetState, thresholds: Thresholds) -> bool:
+    if not state.is_down:
+        return state.against >= thresholds.failures
+    return state.is_unconfirmed or _has_recovered(state.window, state.against, thresholds)
+
+
+def _has_recovered(window: Window, successes: int, thresholds: Thresholds) -> bool:
+    return not window.blocks_recovery if window.is_tripped else successes >= thresholds.successes
 
 
 def apply_named_answers(
@@ -161,8 +186,8 @@ def apply_named_answers(
     """Apply a named target's answers in arrival order. Return the new state and any flips.
 
     The receptor answers every probe, at its timeout at the latest. An unanswered check is therefore a failure of the
-    suite, and changes nothing. Nor does an answer that a later check has overtaken and contradicted. A gap of
-    more than `normal_gap` seconds is unobserved time.
+    suite, and changes nothing. An answer that a later check has overtaken and contradicted counts only in the window,
+    like the timeouts of a site that hangs on every second check. A gap of more than `normal_gap` seconds is unobserved.
 
     A failure during maintenance opens no incident, but makes the state unknown. Its streak goes on after the window.
     """
@@ -175,54 +200,145 @@ def apply_named_answers(
             continue
         # Bounded, so that an id from the future, or a clock that was set back, cannot hide later answers.
         is_overtaken = bool(state.last) and 0 < requested_at(state.last) - check.trail[0] <= longest_gap * 1e6
-        if is_overtaken and (check.status is Status.AVAILABLE) == bool(state.failing):
-            continue
-        state = state if is_overtaken else replace(state, last=check.id)
-        if check.status is not Status.AVAILABLE and state.label != "down" and is_in_maintenance(check):
-            state = _add_gap(state, check, check.trail[-1], min(normal_gap, longest_gap), pause)
-            state = _record_answer(replace(state, status=None, against=0, said=0.0), check, check.trail[-1])
-            continue
-        state, flip = apply_check(state, check, thresholds, min(normal_gap, longest_gap), pause, streak_gap=longest_gap)
-        flips += flip
-        state = _follow_warning(state, check, thresholds, has_flipped=bool(flip))
-        if state.real_failures >= thresholds.failures and not is_in_maintenance(check):
-            since = state.real_failures_since
-            flips.append(Flip(since, state.status, Status.UNAVAILABLE, check.cause, is_escalation=True))
+        is_excused = is_in_maintenance(check)
+        state = _add_to_windows(state, check, thresholds.window, is_excused=is_excused, is_overtaken=is_overtaken)
+        was_down = state.label == "down"
+        is_failure = check.status is not Status.AVAILABLE
+        changes: list[Flip] = []
+        if not is_overtaken or is_failure == bool(state.failing):
+            state = state if is_overtaken else replace(state, last=check.id)
+            gap = min(normal_gap, longest_gap)
+            if is_failure and is_excused and not was_down:
+                state = _add_gap(state, check, check.trail[-1], gap, pause)
+                state = _record_answer(replace(state, status=None, against=0, said=0.0), check, check.trail[-1])
+                continue
+            state, changes = apply_check(state, check, thresholds, gap, pause, streak_gap=longest_gap)
+        if changes:
+            state = _settle_windows(state, changes[0])
+        elif was_down:
+            state = _count_real_streak(state, check, is_overtaken=is_overtaken)
+            state, changes = _follow_severity(state, check, thresholds, is_excused=is_excused)
+        elif state.window.must_trip(thresholds.window):
+            state, changes = _trip_window(state, check)
+        state = replace(state, cause=_add_share(state.cause, state))
+        flips += changes
     return state, flips
 
 
-def _follow_warning(state: TargetState, check: Check, thresholds: Thresholds, *, has_flipped: bool) -> TargetState:
-    """Count the real failures of a target that has been down only for a warning.
+def _is_real_failure(check: Check) -> bool:
+    return check.status is not Status.AVAILABLE and not is_warning(check.cause)
 
-    An outage begins with the warning, or comes to it: a server is restarted, but its certificate still expires soon.
-    """
-    if state.label != "down":
-        has_counts = state.working or state.was_only_warned
-        return replace(state, working=0, was_only_warned=False, real_failures=0) if has_counts else state
 
-    is_working = check.status is Status.AVAILABLE or is_warning(check.cause)
-    working = state.working + 1 if is_working else 0
-    has_settled = is_warning(check.cause) and (has_flipped or working >= thresholds.successes)
-    was_only_warned = state.was_only_warned or has_settled or _began_with_warning(state)
-    state = replace(state, working=working, was_only_warned=was_only_warned)
-    if is_working or not state.was_only_warned:
-        return replace(state, real_failures=0)
-    since = state.real_failures_since if state.real_failures else check.trail[-1]
+def _add_to_windows(
+    state: TargetState, check: Check, size: int, *, is_excused: bool, is_overtaken: bool
+) -> TargetState:
+    def add(window: Window, *, is_failure: bool, is_in_outage: bool) -> Window:
+        is_from_last_outage = is_overtaken and check.trail[0] < window.recovered
+        is_counted = window.is_tripped or not (is_in_outage or is_excused or is_from_last_outage)
+        return window.add_answer(size, check.trail[-1] if is_failure and is_counted else None)
+
+    is_down = state.label == "down"
+    is_failure = check.status is not Status.AVAILABLE
+    window = add(state.window, is_failure=is_failure, is_in_outage=is_down)
+    is_really_down = is_down and not state.is_only_warned
+    real_window = add(state.real_window, is_failure=_is_real_failure(check), is_in_outage=is_really_down)
+    if is_failure and window.is_tripped:  # even an overtaken failure postpones the recovery
+        state = replace(state, against=0, cause=check.cause)
+    return replace(state, window=window, real_window=real_window)
+
+
+def _trip_window(state: TargetState, check: Check) -> tuple[TargetState, list[Flip]]:
+    """Take a target down, from the first of its recent failures."""
+    window = state.window._replace(is_tripped=True)
+    is_only_warned = is_warning(check.cause)
+    since = window.find_start()
+    was_up = state.label == "up" and state.since < since
+    after = replace(
+        state,
+        status=Status.UNAVAILABLE,
+        since=since,
+        against=0,
+        said=check.trail[-1] / 1e6,
+        cause=check.cause,
+        unobserved=0,
+        against_unobserved=0,
+        window=window,
+        real_window=state.real_window._replace(is_tripped=not is_only_warned),
+        is_only_warned=is_only_warned,
+    )
+    before = Status.AVAILABLE if was_up else None
+    unobserved = state.unobserved + state.against_unobserved
+    return after, [Flip(since, before, Status.UNAVAILABLE, _add_share(check.cause, after), unobserved)]
+
+
+def _settle_windows(state: TargetState, flip: Flip) -> TargetState:
+    """Take the failures of an incident out of the windows, when a streak opens it and when it closes."""
+    state = replace(state, working=0, real_failures=0, is_only_warned=is_warning(flip.cause))
+    if flip.after is Status.AVAILABLE:
+        window, real_window = state.window.end_outage(flip.at), state.real_window.end_outage(flip.at)
+    else:
+        window = state.window.drop_streak(state.failing)
+        real_window = state.real_window if state.is_only_warned else state.real_window.drop_streak(state.failing)
+    return replace(state, window=window, real_window=real_window)
+
+
+def _count_real_streak(state: TargetState, check: Check, *, is_overtaken: bool) -> TargetState:
+    """Count the consecutive answers that contradict the severity of a target that is down."""
+    at = check.trail[-1]
+    if _is_real_failure(check) != state.is_only_warned:
+        is_outdated = is_overtaken and not state.real_window.is_tripped
+        return state if is_outdated else replace(state, working=0, real_failures=0)
+    if not state.is_only_warned:
+        working_since = state.working_since if state.working and state.working_since else at
+        return replace(state, working=state.working + 1, working_since=working_since)
+    if is_overtaken and not state.real_failures:
+        return state
+    since = state.real_failures_since if state.real_failures else at
     return replace(state, real_failures=state.real_failures + 1, real_failures_since=since)
 
 
-def _began_with_warning(state: TargetState) -> bool:
-    """Return whether a warning opened the current outage's incident. An earlier release stored nothing else of it."""
-    incident = state.incident
-    return incident is not None and incident.first_failure == state.since / 1e6 and is_warning(incident.cause)
+def _follow_severity(
+    state: TargetState, check: Check, thresholds: Thresholds, *, is_excused: bool
+) -> tuple[TargetState, list[Flip]]:
+    """Begin or end a real outage of a target that stays down."""
+    window = state.real_window
+    cause = check.cause
+    if not state.is_only_warned:
+        if not state.working or not _has_recovered(window, state.working, thresholds):
+            return state, []
+        since = state.working_since or check.trail[-1]
+        window = window.end_outage(since)
+        cause = state.cause if is_warning(state.cause) else None
+    elif state.real_failures >= thresholds.failures and _is_real_failure(check) and not is_excused:
+        since = state.real_failures_since
+        window = window.drop_streak(state.real_failures)
+    elif window.must_trip(thresholds.window):
+        since = window.find_start()
+        window = window._replace(is_tripped=True)
+        cause = cause and replace(cause, share=window.share)
+    else:
+        return state, []
+    severity = Severity.OUTAGE if state.is_only_warned else Severity.WARNING
+    after = replace(state, real_window=window, is_only_warned=not state.is_only_warned, working=0, real_failures=0)
+    return after, [Flip(since, state.status, Status.UNAVAILABLE, cause, severity=severity)]
 
 
-def apply_escalation(state: TargetState, flip: Flip) -> TargetState:
-    """Note in the open incident that the target has really failed. Only the first time counts."""
+def _add_share(cause: Cause | None, state: TargetState) -> Cause | None:
+    """Return a cause that says how many recent checks failed, if that is why the target is down."""
+    window = state.window if state.window.is_tripped or is_warning(cause) else state.real_window
+    share = window.share if window.is_tripped and window.lapses else None
+    return cause if cause is None or cause.share == share else replace(cause, share=share)
+
+
+def apply_severity(state: TargetState, flip: Flip) -> TargetState:
+    """Note in the open incident that a real outage has begun or ended."""
     incident = state.incident
-    if incident is None or not incident.is_open or incident.escalated is not None:
+    if incident is None or not incident.is_open:
         return state
-    return replace(state, incident=replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
+    if flip.severity is Severity.OUTAGE:
+        return replace(state, incident=replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
+    ended = replace(incident, escalated=None, escalation_cause=None, ended_outages=incident.ended_outages + 1)
+    return replace(state, incident=ended)
 
 
 def apply_flip(state: TargetState, target: str, flip: Flip, now: float) -> TargetState:
@@ -274,6 +390,7 @@ def _add_gap(state: TargetState, check: Check, at: int, longest_gap: float, paus
         gap = min(state.checked + gap, int(pause.end * 1e6)) - max(state.checked, int(pause.start * 1e6))
     if not state.checked or gap <= 0:
         return state
+    state = replace(state, window=state.window.drop_times(), real_window=state.real_window.drop_times())
     if state.against:
         return replace(state, against_unobserved=state.against_unobserved + gap)
     return replace(state, unobserved=state.unobserved + gap)

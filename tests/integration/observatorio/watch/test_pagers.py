@@ -19,7 +19,8 @@ from observatorio.watch.alerts.failures import FAILURES, describe
 from observatorio.watch.alerts.pagers import KEY_ATTRIBUTES
 from observatorio.watch.alerts.stoppage import Stoppage, build_alert
 from observatorio.watch.targets import alerts
-from observatorio.watch.targets.state import Flip, TargetState, apply_escalation, apply_flip
+from observatorio.watch.targets.state import Flip, TargetState, apply_flip
+from tests.support.histories import Followed
 from tests.support.inboxes import Sender
 
 UUID = "5b1c0000-0000-4000-8000-000000000000"
@@ -121,22 +122,41 @@ def test_each_incident_is_opened_once_and_closed_by_its_own_end(pager):
     assert len(pager.open.keys() - {api}) == 1
 
 
-@pytest.mark.parametrize("end", ["recovery", "removal"])
-def test_a_real_failure_after_a_warning_pages_again_and_the_end_closes_both(pager, end):
-    warning = Flip(T, Status.AVAILABLE, Status.UNAVAILABLE, Cause(Code.CERTIFICATE))
-    failure = Flip(T + 5_000_000, Status.UNAVAILABLE, Status.UNAVAILABLE, Cause(Code.REFUSED), is_escalation=True)
-    up = Flip(T + 9_000_000, Status.UNAVAILABLE, Status.AVAILABLE)
-    state = apply_escalation(apply_flip(TargetState(Status.UNAVAILABLE, T), "site", warning, T / 1e6 + 1), failure)
-    for alert in (
-        alerts.build_flip_alert(warning, "site", state.incident),
-        alerts.build_escalation_alert(state.incident),
-        alerts.build_reminder(state, "site"),
-    ):
-        deliver(pager, alert)
-    assert ["rechazada" in json.dumps(body) for body in pager.open.values()] == [False, True]
+def list_open_causes(pager):
+    return ["refused" if "rechazada" in json.dumps(body) else "warning" for body in pager.open.values()]
 
-    recovery = alerts.build_flip_alert(up, "site", apply_flip(state, "site", up, T / 1e6 + 10).incident)
-    deliver(pager, recovery if end == "recovery" else alerts.build_removal_alert(state.incident, T / 1e6 + 10))
+
+@pytest.mark.parametrize("end", ["recovery", "removal"])
+@pytest.mark.parametrize("first_outage", ["ucccRRR", "uRRR"])
+def test_each_real_outage_beside_a_warning_is_paged_and_closed(pager, first_outage, end):
+    followed = Followed("")
+
+    def go_on(history):
+        sent = len(followed.alerts)
+        for alert in (*followed.add(history).alerts[sent:], alerts.build_reminder(followed.state, "site")):
+            deliver(pager, alert)
+        return list_open_causes(pager)
+
+    assert go_on(first_outage)[-1] == "refused"
+    first_key = list(pager.open)[-1]
+    assert go_on("cc") == ["warning"]
+    assert go_on("RRR") == ["warning", "refused"]
+    assert first_key not in pager.open
+
+    removal = alerts.build_removal_alert(followed.state.incident, T / 1e6 + 100)
+    deliver(pager, followed.add("uu").alerts[-1] if end == "recovery" else removal)
+    assert not pager.open
+
+
+@pytest.mark.parametrize("pager", ["pagerduty"], indirect=True)
+@pytest.mark.parametrize("refused", [{1}, {2}, {3}, {1, 2, 3}, {0, 1, 2, 3, 4}])
+def test_a_pager_that_refused_some_alerts_of_an_incident_is_left_with_nothing_open(pager, broker_url, refused):
+    sender = Sender(broker_url, alert_urls=SERVICES["pagerduty"][0])
+    for number, alert in enumerate(Followed("ucccRRRccRRRuu").alerts):
+        pager.status = 403 if number in refused else 202
+        sender.send(alert)
+    pager.status = 202
+    sender.wait(7_200, step=60)
     assert not pager.open
 
 
