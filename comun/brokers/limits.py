@@ -1,4 +1,4 @@
-"""Recognise a broker that turns a new client away because it has too many."""
+"""Recognise a broker that turns a client away because it has reached a limit."""
 
 import re
 
@@ -8,6 +8,8 @@ _LIMITS = {  # the server's words → the setting to raise
     r"vhost.*connection limit": "max-connections (vhost)",
     r"connection limit": "max-connections (user)",
     r"maximum allowed.* limit|channel_max": "max-channels",
+    r"used memory > 'maxmemory'": "maxmemory",
+    r"connection blocked": "vm_memory_high_watermark / disk_free_limit",
 }
 
 

@@ -10,7 +10,7 @@ from comun.causes import UNRECORDED
 from observatorio.counters.named import make_total_field
 from observatorio.counters.time_buckets import Count
 from observatorio.panel.target_rows import Entry
-from observatorio.watch.incidents import Reliability
+from observatorio.watch.incidents import Incident, Reliability
 
 Samples = Iterable[tuple[Sequence[str], float]]  # label values and the sample's value
 
@@ -64,10 +64,7 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     objective = sample_known(lambda entry: entry.target.objective)
     yield _build_gauge("suite_target_objective_ratio", "A target's required availability.", objective)
     starts = (
-        (
-            [incident.target, incident.cause.code if incident.cause else incident.status.name.lower()],
-            incident.first_failure,
-        )
+        ([incident.target, _name_opening_cause(incident)], incident.first_failure)
         for _target, state in entries
         if (incident := state.incident) and incident.is_open
     )
@@ -81,6 +78,12 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
     )
     text = "First real failure of an open incident that had been only a warning."
     yield _build_gauge("suite_target_escalation_timestamp_seconds", text, escalations, "cause")
+
+
+def _name_opening_cause(incident: Incident) -> str:
+    """Once the first outage has ended, its cause makes way: Prometheus would take the next outage for the same alert."""
+    cause = incident.late_warning or incident.cause
+    return cause.code if cause else incident.status.name.lower()
 
 
 def collect_details(name: str, budget: Mapping[str, Any], reliability: Reliability) -> Iterator[Metric]:

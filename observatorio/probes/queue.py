@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import cached_property, partial
 
+import redis
+from amqp.exceptions import Blocked
 from kombu.connection import Connection
 
 from comun import store
@@ -39,6 +41,7 @@ SUSPICION = 5.0  # seconds of waiting after which the workers are surveyed at ev
 EVIDENCE_WAIT = 30.0  # seconds beyond `max_wait` for which a verdict waits for the surveys that give its cause
 REFUSALS = 3  # probes in a row that must vanish with `probe = true`; otherwise the sending stops one earlier
 _SEARCH_PAUSE = 6  # checks between two searches for a queue that is missing
+_BLOCKED_PAUSE = 60.0  # seconds between probes during an alarm of RabbitMQ, which keeps each one's connection
 
 log = logging.getLogger(__name__)
 
@@ -110,6 +113,10 @@ class QueueProbe(BlockingProbe):
     def _check(self, connection: Connection) -> Cause | None:
         state = self._state
         task = self._task
+        if state.blocked and task.take_reply(connection):
+            state.blocked = 0.0
+        if 0 <= self._now() - state.blocked < _BLOCKED_PAUSE:
+            raise Blocked("connection blocked")
         if state.resends and isinstance(task, RedisProbeTask):
             task.remove_copies(connection)
         view = task.look(connection, is_sent=bool(state.sent))
@@ -311,8 +318,18 @@ class QueueProbe(BlockingProbe):
         state.since = state.since or state.sent
         state.seen = state.sent
         self._save_state()  # first, so that a crash cannot make the next check send a second probe
-        if self._task.run(connection, time.monotonic() + self._reply_wait):
+        if self._run_probe(connection, time.monotonic() + self._reply_wait):
             self._end_wait(wait := self._now() - (state.since if state.resends else state.sent), known_wait=wait)
+
+    def _run_probe(self, connection: Connection, deadline: float) -> bool:
+        """A probe that the broker refuses is not waited for, or the next checks would find nothing wrong."""
+        state = self._state
+        try:
+            return self._task.run(connection, deadline)
+        except (redis.ResponseError, Blocked) as exc:
+            state.since = state.sent = 0.0
+            state.blocked = self._now() if isinstance(exc, Blocked) else 0.0
+            raise
 
     def _follow_workers(self, connection: Connection, now: float) -> None:
         state = self._state
@@ -333,7 +350,7 @@ class QueueProbe(BlockingProbe):
         state = self._state
         state.since = state.sent = self._now()
         self._save_state()
-        if is_done := all(self._task.run(connection, deadline) for _number in range(count)):
+        if is_done := all(self._run_probe(connection, deadline) for _number in range(count)):
             state.since = state.sent = 0.0
         return is_done
 

@@ -37,6 +37,7 @@ class QueueHistory:
     is_examined: bool = False  # whether `obstacle` comes from a survey that found a worker
     workers: int = 0  # a hash of the worker processes that a survey last found
     has_sent: bool = False  # whether a reply may arrive
+    blocked: float = 0.0  # when RabbitMQ last held back a probe, unless it has been run since
 
 
 class StoredHistory:

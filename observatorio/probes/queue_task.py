@@ -11,8 +11,11 @@ import re
 import time
 import zlib
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from functools import partial
+from typing import Any, NamedTuple, NoReturn
 
+import redis
+from amqp.exceptions import Blocked
 from kombu.connection import Connection
 from kombu.messaging import Producer
 
@@ -24,6 +27,7 @@ from comun.brokers.limits import name_client_limit
 from comun.brokers.obstacles import PROBE_TASK, REPLY_TASK
 from comun.brokers.queues import list_queue_keys, read_queue_state
 from comun.causes import Cause, Code
+from comun.store import refusal
 from observatorio.probes.failures import classify_network_error
 
 _HEAD = 1_000  # messages at the head of a Redis list that are searched for a probe that a worker has returned
@@ -185,6 +189,8 @@ class RabbitProbeTask(ProbeTask):
         return QueueView(messages or 0, consumers, exists=messages is not None)
 
     def send(self, connection: Connection) -> None:
+        """During a memory or disk alarm, the next command on this connection raises Blocked."""
+        connection.connection.on_blocked = partial(_abandon_blocked, connection.connection)
         Producer(connection.default_channel, auto_declare=False).publish(  # type: ignore[no-untyped-call]
             self._body,
             routing_key=self._queue,
@@ -211,14 +217,24 @@ class RabbitProbeTask(ProbeTask):
         return f'vhost "{connection.virtual_host}", queue "{self._queue}"'
 
 
+def _abandon_blocked(connection: Any, reason: str) -> NoReturn:
+    connection.collect()  # the server no longer reads from it, so a graceful close would hang
+    raise Blocked(reason)
+
+
 def make_probe_task(address: BrokerAddress, queue: str, key: str, interval: float, generation: int = 0) -> ProbeTask:
     return (RedisProbeTask if address.is_redis else RabbitProbeTask)(queue, key, interval, generation)
 
 
 def describe_broker_error(exc: Exception, host: str) -> Cause:
     """Name the error without its message, which may quote the address."""
-    if limit := name_client_limit(exc.__cause__):
+    error = exc.__cause__ or exc
+    if limit := name_client_limit(error):
         return Cause(Code.BROKER, f"{Code.REFUSED.value} {limit}")
+    if type(error) is redis.ResponseError and (code := refusal(error)):  # such as DENIED, in protected mode
+        return Cause(Code.BROKER, code)
+    if isinstance(error, BlockingIOError):  # how py-amqp's `read_timeout` ends
+        return Cause(Code.BROKER, Code.TIMEOUT.value)
     if network := classify_network_error(exc, host):
         return Cause(Code.BROKER, f"{network.code.value} {network.detail}".strip())
-    return Cause(Code.BROKER, type(exc.__cause__ or exc).__name__)
+    return Cause(Code.BROKER, type(error).__name__)

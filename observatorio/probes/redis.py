@@ -19,6 +19,7 @@ from observatorio.probes.event_loop import MAX_PROBES
 from observatorio.probes.failures import Failure, classify_network_error, classify_timeout
 
 BURST = 0.05  # seconds after a new connection in which checks may share old ones; below the shortest `interval`
+_SETUP_TRIPS = 6  # round trips that a new connection may take: its name, TCP, two of TLS, HELLO and SELECT
 
 
 class RedisProbe(BlockingProbe):
@@ -47,21 +48,31 @@ class RedisProbe(BlockingProbe):
         started = time.monotonic()
         if started - self._admitted_at < BURST:
             self._shared_at = started
+            self.untimed = 0.0
             return bool(self._client.ping())
         if started - self._shared_at > BURST:
             self._pool.disconnect(inuse_connections=False)
+        return self._ping_as_new_client()
+
+    def _ping_as_new_client(self) -> bool:
+        """The latency leaves out the usual cost of connecting, but not a stall that the server has meanwhile."""
+        started = time.monotonic()
+        earlier_cpu = time.thread_time()
+        untimed = 0.0
         connection = self._pool.connection_class(**self._pool.connection_kwargs)
         try:
             connection.connect()
-            self._admitted_at = time.monotonic()
-            self.untimed = self._admitted_at - started  # `max_latency` is about the reply
+            connected = self._admitted_at = time.monotonic()
+            own_work = time.thread_time() - earlier_cpu  # mostly loading certificates
             connection.send_command("PING")
-            return connection.read_response() in (b"PONG", "PONG")
+            reply = connection.read_response()
+            untimed = min(connected - started, own_work + _SETUP_TRIPS * (time.monotonic() - connected))
+            return reply in (b"PONG", "PONG")
         finally:
             connection.disconnect()
+            self.untimed = untimed  # last, because calls may overlap
 
     def call(self, check_id: str) -> Failure | None:
-        self.untimed = 0.0
         try:
             return None if self._ping() else Failure(Cause(Code.PROTOCOL, "PING"))
         except redis.TimeoutError as exc:

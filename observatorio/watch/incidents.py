@@ -59,6 +59,7 @@ class Incident:
     escalated: float | None = None  # the start of the current real outage, if it followed a warning
     escalation_cause: Cause | None = None
     ended_outages: int = 0  # real outages that ended while a warning kept the target down
+    late_warning: Cause | None = None  # the warning that outlasted the outage which opened the incident
 
     @property
     def is_open(self) -> bool:
@@ -66,7 +67,7 @@ class Incident:
 
     @property
     def is_only_warned(self) -> bool:
-        return self.is_open and self.escalated is None and (is_warning(self.cause) or self.ended_outages > 0)
+        return self.is_open and self.escalated is None and (is_warning(self.cause) or self.late_warning is not None)
 
     @property
     def duration(self) -> float | None:

@@ -1,5 +1,6 @@
 """Outages that are easy to miss, behind a warning or between good checks, and the alerts that they raise."""
 
+import re
 import ssl
 import threading
 import time
@@ -99,10 +100,32 @@ def test_each_outage_behind_an_expiring_certificate_or_a_slow_answer_is_alerted_
     assert 'suite_target_escalation_timestamp_seconds{cause="refused",target="site"}' in metrics
 
 
+def test_an_outage_that_opens_the_incident_recovers_and_returns_as_a_new_alert(launch_suite, tmp_path):
+    with serving_world() as world, serve_site(delay=0.05) as site:
+        site.status = 503
+        address = f"http://127.0.0.1:{site.server_port}/"
+        (tmp_path / "targets.toml").write_text(TARGET.format("site", address, 'max_latency = "10ms"'))
+        suite = launch_suite(ALERT_WEBHOOK=f"{world.url}/alerts", TARGETS=str(tmp_path / "targets.toml")).wait_ready()
+        for count, (status, causes) in enumerate([(503, {"status"}), (200, {"latency"}), (503, {"latency", "status"})]):
+            site.status = status
+            wait_until(lambda count=count: len(world.alerts) > count, 60)
+            wait_until(lambda causes=causes: list_paged_causes(suite) == causes, 60)
+
+    titles = [alert["message"].partition(":")[0] for alert in world.alerts]
+    assert titles == ["Caído", "Recuperado, con un aviso", "Caído, y ya no es solo un aviso"]
+
+
+def list_paged_causes(suite):
+    """Prometheus has one `SuiteTargetDown` for each."""
+    metrics = requests.get(f"{suite.url}/metrics", timeout=60).text
+    return set(re.findall(r'_timestamp_seconds\{cause="(\w+)",target="site"', metrics))
+
+
 def test_a_site_that_fails_every_second_check_is_one_incident_through_a_restart(launch_suite, tmp_path):
     with serving_world() as world, serve_site() as site:
         (tmp_path / "targets.toml").write_text(TARGET.format("site", f"http://127.0.0.1:{site.server_port}/flaky", ""))
-        suite = launch_suite(ALERT_WEBHOOK=f"{world.url}/alerts", TARGETS=str(tmp_path / "targets.toml")).wait_ready()
+        variables = {"ALERT_WEBHOOK": f"{world.url}/alerts", "TARGETS": str(tmp_path / "targets.toml")}
+        suite = launch_suite(**variables).wait_ready()
         wait_until(lambda: world.list_alerts("site"), 60)
         assert site.served.count(503) >= 5
 

@@ -162,7 +162,7 @@ def build_severity_alert(flip: Flip, incident: Incident) -> Alert:
     """Return the reminder that a real outage begins or ends. `incident` is as it was before the flip."""
     if flip.severity is Severity.OUTAGE:
         return build_escalation_alert(replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
-    warning = flip.cause or (incident.cause if is_warning(incident.cause) else None)
+    warning = flip.cause or (incident.cause if is_warning(incident.cause) else incident.late_warning)
     state = TargetState(incident.status, round(incident.first_failure * 1e6), cause=warning, incident=incident)
     values = {"target": incident.target, "time": format_local_time(flip.at / 1e6)}
     text = _("El destino «{target}» funciona de nuevo desde {time}, con un aviso", **values)
@@ -197,7 +197,7 @@ def _add_escalation(alert: Alert, incident: Incident | None) -> Alert:
     if incident and incident.escalated is not None:
         alert = {**alert, "escalated": incident.escalated}
     if incident and incident.ended_outages:
-        alert = {**alert, "ended_outages": incident.ended_outages, "began_as_outage": not is_warning(incident.cause)}
+        alert = {**alert, "ended_outages": incident.ended_outages, "began_as_outage": bool(incident.late_warning)}
     return alert
 
 

@@ -8,7 +8,6 @@ from typing import cast
 import redis
 
 from comun import store
-from comun.causes import is_warning
 from comun.config.settings import Settings
 from comun.i18n.language import current, use_session_language
 from comun.store import Command, entries
@@ -87,7 +86,7 @@ class ChannelKeeper:
             incident = states.of(key).incident
             if incident is None or not incident.is_open or (target.name, incident.first_failure) in pending:
                 continue
-            if incident.ended_outages and not is_warning(incident.cause):  # the outage that opened it is over
+            if incident.late_warning:  # the outage that opened it is over
                 if incident.is_only_warned:
                     reminder = alerts.build_reminder(states.of(key), target.name)
                     missed.append(alerts.complete_alert(reminder, target.address))

@@ -110,5 +110,5 @@ _INCIDENT: dict[str, Callable[[Any], object]] = {
     "status": _parse_failure,
     "ended_outages": _parse_count,
     **dict.fromkeys(("was_up", "removed"), _parse_flag),
-    **dict.fromkeys(("cause", "escalation_cause"), causes.unpack),
+    **dict.fromkeys(("cause", "escalation_cause", "late_warning"), causes.unpack),
 }

@@ -15,7 +15,7 @@ from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
 
-from comun.causes import Cause, Code, is_warning
+from comun.causes import UNRECORDED, Cause, Code, is_warning
 from comun.checks import Check
 from comun.ids import requested_at
 from comun.messages import Status
@@ -338,6 +338,8 @@ def apply_severity(state: TargetState, flip: Flip) -> TargetState:
     if flip.severity is Severity.OUTAGE:
         return replace(state, incident=replace(incident, escalated=flip.at / 1e6, escalation_cause=flip.cause))
     ended = replace(incident, escalated=None, escalation_cause=None, ended_outages=incident.ended_outages + 1)
+    if not incident.late_warning and not is_warning(incident.cause):
+        ended = replace(ended, late_warning=flip.cause or UNRECORDED)
     return replace(state, incident=ended)
 
 

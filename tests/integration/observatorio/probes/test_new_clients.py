@@ -2,6 +2,7 @@
 
 import shutil
 import subprocess
+import time
 from contextlib import ExitStack
 
 import amqp
@@ -11,6 +12,7 @@ import redis
 from comun.causes import Cause, Code
 from observatorio.probes import build_probe
 from observatorio.probes.probe_queue import ProbeQueue
+from observatorio.probes.redis import BURST
 from observatorio.watch import target_table
 from tests.support.rabbitmq import rabbitmq
 from tests.support.servers import redis_server
@@ -47,8 +49,8 @@ def server(tmp_path):
         yield f"redis://app:secret@127.0.0.1:{port}/0", admin
 
 
-def make_queue(url, at_once=1):
-    target = target_table.build({"name": "cache", "url": url}, lambda _name: None, 20.0)
+def make_queue(url, at_once=1, **keys):
+    target = target_table.build({"name": "cache", "url": url, **keys}, lambda _name: None, 20.0)
     return ProbeQueue(target, build_probe(target, target.probe), at_once=at_once)
 
 
@@ -96,6 +98,32 @@ def test_a_probe_of_redis_holds_no_connection_and_opens_few_under_load(server):
     wait_until(lambda: all(cache.run_all(["an id"] * 4)), 10)
 
 
+def test_a_stall_of_redis_during_the_handshake_counts_as_latency(server):
+    url, admin = server
+    cache = make_queue(url, max_latency="1s")
+    assert cache.run_all(["an id"]) == [None]
+    wait_until(lambda: len(admin.client_list()) == 1, 10)
+    time.sleep(BURST)  # the next check is no part of a burst
+    admin.client_pause(3_000)
+    (failure,) = cache.run_all(["an id"])
+    assert failure.cause.code is Code.LATENCY
+
+
+@pytest.mark.parametrize(
+    ("setting", "detail"), [("maxmemory", "refused maxmemory"), ("min-replicas-to-write", "NOREPLICAS")]
+)
+def test_a_queue_is_down_while_redis_takes_no_message(server, make_app, watch, setting, detail):
+    url, admin = server
+    app = make_app(url)
+    app.start_worker()
+    queue = watch(app)
+    queue.await_health()
+    admin.config_set(setting, 1)
+    assert [queue.check() for _check in range(5)] == [Cause(Code.BROKER, detail)] * 5
+    admin.config_set(setting, 0)
+    assert queue.check() is None
+
+
 def test_a_queue_is_down_while_rabbitmq_turns_new_clients_away(tmp_path, make_app, watch):
     refusals = [
         (
@@ -129,3 +157,11 @@ def test_a_queue_is_down_while_rabbitmq_turns_new_clients_away(tmp_path, make_ap
             assert [queue.check() for _check in range(3)] == [Cause(Code.BROKER, detail)] * 3
             server.control(*undo)
         queue.await_health()
+
+        server.have_memory(0.00001)
+        alarm = Cause(Code.BROKER, "refused vm_memory_high_watermark / disk_free_limit")
+        assert [queue.check() for _check in range(5)] == [alarm] * 5
+        queue.restart()
+        assert queue.check() == alarm
+        server.have_memory(0.6)
+        wait_until(lambda: queue.check() is None, 90, step=0.3)

@@ -62,7 +62,7 @@ def test_the_alert_and_the_state_say_how_many_checks_failed():
 def test_models_heartbeats_and_the_call_center_are_exempt():
     tables = [
         {"name": "site", "url": "http://127.0.0.1:1/"},
-        {"name": "model", "url": "bernoulli:up=50%"},
+        {"name": "model", "url": "bernoulli?p=0.5"},
         {"name": "job", "heartbeat": "1h", "failures": 3},
     ]
     targets = Targets(target_table.build(table, lambda _name: None, 2.0) for table in tables)
