@@ -148,7 +148,9 @@ class Cause:
     def as_json(self) -> CauseJson:
         """Return the cause as the HTTP API shows it."""
         cause: CauseJson = {"code": self.code.value, "detail": self.detail, "text": self.describe()}
-        return {**cause, "failed_checks": self.share.failed, "recent_checks": self.share.checks} if self.share else cause
+        return (
+            {**cause, "failed_checks": self.share.failed, "recent_checks": self.share.checks} if self.share else cause
+        )
 
 
 SIMULATED = Cause(Code.SIMULATED)

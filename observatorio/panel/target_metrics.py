@@ -76,12 +76,12 @@ def collect_gauges(entries: Sequence[Entry], now: float) -> Iterator[Metric]:
         for _target, state in entries
         if (incident := state.incident) and incident.is_open and incident.escalated is not None
     )
-    text = "First real failure of an open incident that had been only a warning."
+    text = "Start of a real outage of a target that had only a warning."
     yield _build_gauge("suite_target_escalation_timestamp_seconds", text, escalations, "cause")
 
 
 def _name_opening_cause(incident: Incident) -> str:
-    """Once the first outage has ended, its cause makes way: Prometheus would take the next outage for the same alert."""
+    """Drop the cause of an outage that has ended, or Prometheus would take the next one for the same alert."""
     cause = incident.late_warning or incident.cause
     return cause.code if cause else incident.status.name.lower()
 

@@ -82,9 +82,9 @@ class RedisProbe(BlockingProbe):
         except (redis.AuthenticationError, redis.BusyLoadingError) as exc:  # error replies, despite their base class
             return Failure(Cause(Code.STATUS, f"Redis {type(exc).__name__}"), exc)
         except redis.ConnectionError as exc:
-            if limit := name_client_limit(exc):
-                return Failure(Cause(Code.REFUSED, limit), exc)
-            return Failure(classify_network_error(exc, self.host) or Cause(Code.CONNECTION, "EOF"), exc)
+            limit = name_client_limit(exc)
+            cause = Cause(Code.REFUSED, limit) if limit else classify_network_error(exc, self.host)
+            return Failure(cause or Cause(Code.CONNECTION, "EOF"), exc)
         except Exception as exc:  # noqa: BLE001 redis-py raises all kinds of errors for another protocol's replies
             return Failure(classify_network_error(exc, self.host) or Cause(Code.PROTOCOL, "≠ Redis"), exc)
 

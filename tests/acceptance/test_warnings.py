@@ -129,7 +129,8 @@ def test_a_site_that_fails_every_second_check_is_one_incident_through_a_restart(
         wait_until(lambda: world.list_alerts("site"), 60)
         assert site.served.count(503) >= 5
 
-        suite.run("restart", "monitor")
+        assert suite.interrupt() == 0
+        suite = launch_suite(**variables, VAR_DIR=str(suite.var_dir), LOGS_DIR=str(suite.logs_dir)).wait_ready()
         served = len(site.served)
         wait_until(lambda: len(site.served) > served + 25, 60)
         row = requests.get(f"{suite.url}/api/targets/site", headers={"Accept-Language": "en"}, timeout=60).json()

@@ -61,14 +61,16 @@ def build_title(alert: Mapping[str, Any]) -> str:
     if alert["kind"] == "test":
         return _("Alerta de prueba")
     name = alert.get("target", DEFAULT)
-    is_up = alert["status"] == "available"
     if name is None:
         opening, closing = _TITLES.get(alert["cause"]["code"], (N_("Vigilancia detenida"), N_("Vigilancia reanudada")))
         removal = N_("El canal de alertas que fallaba ya no está configurado")
         title = {"available": closing, "removed": removal}.get(alert["status"], opening)
         return _(title)
-    name = _("Receptor call center") if name == DEFAULT else name
-    if is_up:
+    return _build_target_title(alert, _("Receptor call center") if name == DEFAULT else name)
+
+
+def _build_target_title(alert: Mapping[str, Any], name: str) -> str:
+    if alert["status"] == "available":
         return _("Recuperado: {name}", name=name)
     if alert["kind"] == "removed":
         return _("Ya no se vigila: {name}", name=name)

@@ -12,7 +12,13 @@ from comun.messages import Status
 from comun.store import Command, entries
 from comun.store.timeline import MAX_EVENTS
 from observatorio.counters.commands import push_items
-from observatorio.watch.alerts.delivery import Delivery, decode_delivery, encode_delivery, list_replaced_subjects, name_subject
+from observatorio.watch.alerts.delivery import (
+    Delivery,
+    decode_delivery,
+    encode_delivery,
+    list_replaced_subjects,
+    name_subject,
+)
 from observatorio.watch.targets.alerts import Alert
 from observatorio.watch.targets.codec import decode_state, encode_state
 from observatorio.watch.targets.events import ROLES, Event

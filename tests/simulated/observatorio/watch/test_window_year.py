@@ -46,5 +46,5 @@ def test_a_year_of_random_failures_brings_at_most_twice_the_incidents_of_streaks
         count_incidents(YEAR // interval, Thresholds(failures, 2, window), seed=1)
         for window in (0, compute_window_size(failures))
     )
-    print(f"incidents: {streaks} by streaks alone, {both} with the window")
+    print(f"incidents: {streaks} by streaks alone, {both} with the window")  # noqa: T201 the manual quotes it
     assert streaks <= both <= 2 * streaks

@@ -4,11 +4,8 @@ import pytest
 
 from comun.config.settings import Settings
 from comun.config.targets import Targets
-from comun.messages import Status
 from observatorio.watch import target_table
 from observatorio.watch.targets.roster import build_roster
-from observatorio.watch.targets.state import TargetState, Thresholds, apply_named_answers
-from observatorio.watch.targets.window import compute_window_size
 from tests.support.histories import Followed
 
 
