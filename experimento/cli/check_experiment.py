@@ -38,6 +38,7 @@ from experimento.discovery.repetition import advise_choosing_fields, list_likely
 from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
 from experimento.faults.confirmation import Confirmation
+from experimento.journal.siblings import Siblings
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
 from experimento.journal.trace import Trace
@@ -46,7 +47,6 @@ from experimento.judgement.fault_signs import HOW_TO_CONFIRM
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
-from experimento.proof.observe.siblings import Siblings
 from experimento.reports import account as render
 from experimento.reports.value_counts import NO_VALUE_TITLES
 from experimento.runs import trails

@@ -19,7 +19,7 @@ from comun.text import clean
 from experimento.discovery import addresses, applications, broker_process, toml_text, web_process
 from experimento.discovery.observation import drop_distant_tasks
 from experimento.discovery.vault import Vault
-from experimento.journal.deliveries import Deliveries
+from experimento.journal.deliveries import LONG_RUN, Deliveries
 from experimento.journal.tasks import SECOND
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats, read_launches
@@ -27,7 +27,6 @@ from experimento.journal.workers import Launch, Worker
 from experimento.processes import describe, machine
 from experimento.processes.machine import LocalProcess, make_relative
 from experimento.processes.titles import recover_process
-from experimento.proof.model.declarations import LONG_RUN
 from experimento.runs.latency import END_TO_END, GET
 from experimento.system.file.schema import derive_hop_name
 

@@ -13,9 +13,8 @@ from experimento.discovery import applications
 from experimento.discovery.trace import locate_id
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import read_beats
+from experimento.journal.worker_records import read_beats, read_delays
 from experimento.processes import machine
-from experimento.proof.observe.postponed import read_delays
 from experimento.workload.client import GRACE
 
 _POLL = 0.05  # seconds

@@ -11,6 +11,7 @@ from enum import Enum
 
 from celery_accounting.event import CHORD_UNLOCK, REQUEUED, Event, Kind
 
+LONG_RUN = 1.0  # seconds from which a measured task counts as long
 _ATTEMPT = re.compile(r"attempt (\d+)")
 _FAILURES = (Kind.FAILED, Kind.REJECTED, Kind.REVOKED)
 _ENDS = (Kind.FINISHED, Kind.RETRIED, *_FAILURES)

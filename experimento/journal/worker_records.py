@@ -9,7 +9,7 @@ from functools import cache, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from celery_accounting import beat_record, publisher_record
+from celery_accounting import beat_record, delays, publisher_record
 from celery_accounting.worker_record import SUFFIX, VERSION
 from comun.files import STATE_LIMIT
 from comun.formats import check_version
@@ -176,3 +176,12 @@ def _get_validator(record_type: type) -> "TypeAdapter[Any]":
     from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
 
     return TypeAdapter(record_type)
+
+
+def read_delays(journals: Sequence[Path]) -> dict[str, float]:
+    """Return the seconds for which each of the latest scheduled tasks was to wait, by its id."""
+    recorded: dict[str, float] = {}
+    for path in find_record_files(journals, delays.SUFFIX):
+        if path.is_file():  # a FIFO would block
+            recorded |= delays.read_delays(path)
+    return recorded

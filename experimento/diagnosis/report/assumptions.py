@@ -8,10 +8,10 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.diagnosis.report.risk_text import format_setting, format_task_names, quote
+from experimento.journal.deliveries import LONG_RUN
 from experimento.output.document import Code, Paragraph, Section
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.judge.occasion import is_long_task, measure_task
-from experimento.proof.model.declarations import LONG_RUN
 from experimento.proof.model.names import Guess
 from experimento.proof.model.points import name_effect
 from experimento.proof.model.recording import list_effects

@@ -12,12 +12,11 @@ from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.event import ETA, Kind
 from celery_accounting.faults import Fault
 from experimento.causes.trials import Trial
-from experimento.journal.deliveries import Deliveries, Delivery
+from experimento.journal.deliveries import LONG_RUN, Deliveries, Delivery
 from experimento.journal.tasks import SECOND
 from experimento.proof.compare.claims import is_stored, list_places
 from experimento.proof.compare.usual import Baseline, UsualRequest
 from experimento.proof.gaps import measure_stretches
-from experimento.proof.model.declarations import LONG_RUN
 from experimento.proof.model.points import CrashPoint, NextEffect, Rival, name_effect
 from experimento.proof.model.recording import WEB, OwnedEffect, Owner, list_effects
 from experimento.proof.model.severity import Occasion, Severity

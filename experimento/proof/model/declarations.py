@@ -8,8 +8,6 @@ from celery_accounting.effects.record import EffectKind
 from experimento.proof.model.names import Guess
 from experimento.system.file.schema import Application, Treatment
 
-LONG_RUN = 1.0  # seconds from which a measured task counts as long
-
 
 @dataclass(frozen=True, slots=True)
 class Declarations:

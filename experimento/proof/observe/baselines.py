@@ -3,11 +3,11 @@
 from collections import Counter
 from typing import NamedTuple
 
+from experimento.journal.siblings import Siblings
 from experimento.proof.compare.row_creators import differs_only_in_creators
 from experimento.proof.compare.usual import Baseline
 from experimento.proof.model.recording import list_publications
 from experimento.proof.observe.probe import Probe
-from experimento.proof.observe.siblings import Siblings
 
 _MAX_OVERLAPS = 3  # if more baselines look like two overlapping requests, that is how the request is
 

@@ -25,6 +25,7 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.text import clean
+from experimento.journal.siblings import Siblings
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
@@ -49,7 +50,6 @@ from experimento.proof.observe.probe import CONFIRMATION, REMINDER_INTERVAL, Pro
 from experimento.proof.observe.refusals import Refusals
 from experimento.proof.observe.request_state import wait_for_state
 from experimento.proof.observe.sending import LockedOut, Missed, Refused, Unreachable
-from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.time_limits import TimeLimits
 from experimento.proof.observe.trailing import TrailingWork
 from experimento.proof.planning import plan_crashes, plan_web_faults

@@ -2,11 +2,9 @@
 
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
-from pathlib import Path
 
-from celery_accounting import delays
 from celery_accounting.event import Event, Kind
-from experimento.journal.containers import find_record_files
+from experimento.journal.worker_records import read_delays
 from experimento.system.reading import System
 
 
@@ -54,12 +52,3 @@ class PostponedTasks:
         """Return the longest countdown, by name, of a request's awaited tasks. `tasks` has their names by id."""
         shortest_first = sorted(read_delays(self._journals).items(), key=lambda delay: delay[1])
         return {tasks[task]: seconds for task, seconds in shortest_first if task in tasks}
-
-
-def read_delays(journals: Sequence[Path]) -> dict[str, float]:
-    """Return the seconds for which each of the latest scheduled tasks was to wait, by its id."""
-    recorded: dict[str, float] = {}
-    for path in find_record_files(journals, delays.SUFFIX):
-        if path.is_file():  # a FIFO would block
-            recorded |= delays.read_delays(path)
-    return recorded

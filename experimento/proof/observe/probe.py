@@ -14,12 +14,12 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.journal.deliveries import DeliveryState, has_queued_retry, is_expiry
 from experimento.journal.reader import Journals
+from experimento.journal.siblings import Siblings
 from experimento.journal.trace import Trace
 from experimento.proof.model.evidence import NO_CRASH, Crash
 from experimento.proof.observe.postponed import PostponedTasks
 from experimento.proof.observe.request_log import RequestLog
 from experimento.proof.observe.sending import Reply
-from experimento.proof.observe.siblings import Siblings
 from experimento.proof.observe.time_limits import TimeLimits
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.file.schema import PREPARED

@@ -10,6 +10,7 @@ from celery_accounting.event import CHORD_UNLOCK, Event, Kind
 from comun.inputs.id_spelling import canonical
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState
 from experimento.journal.effects import EffectTail, add_file_parts
+from experimento.journal.siblings import Siblings, has_publisher_journal
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import Liveness, list_beat_processes
@@ -18,7 +19,6 @@ from experimento.proof.model.evidence import NO_CRASH, Crash, Observation
 from experimento.proof.model.recording import list_effects, list_row_changes, mask_ignored
 from experimento.proof.observe.clocks import ClockAligner
 from experimento.proof.observe.postponed import PostponedTasks
-from experimento.proof.observe.siblings import Siblings, has_publisher_journal
 from experimento.system.evidence.application import ApplicationEvidence
 
 REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`

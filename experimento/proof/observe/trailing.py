@@ -5,12 +5,12 @@ from collections.abc import Collection, Sequence
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
+from experimento.journal.siblings import Siblings
 from experimento.journal.worker_records import list_beat_processes
 from experimento.processes.services import find_services
 from experimento.proof.compare.usual import UsualRequest
 from experimento.proof.model.recording import select_outside_tasks
 from experimento.proof.observe.probe import Probe
-from experimento.proof.observe.siblings import Siblings
 from experimento.system.reading import System
 
 _MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance

@@ -7,10 +7,10 @@ import pytest
 
 from celery_accounting.event import Event
 from experimento.causes.trials import Trial
+from experimento.journal.siblings import Siblings
 from experimento.proof.estimate import Timing, estimate_seconds
 from experimento.proof.model.points import CrashPoint
 from experimento.proof.model.steps import CrashStep
-from experimento.proof.observe.siblings import Siblings
 
 
 def select(text, expected=""):
