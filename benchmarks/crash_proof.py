@@ -23,12 +23,12 @@ from pathlib import Path
 import psutil
 
 from celery_accounting.settings import allows_pauses
+from celery_proof.diagnosis import history
+from celery_proof.processes.restarter import Restarter
 from comun.installation import ROOT
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history
 from experimento.journal.worker_records import read_workers
 from experimento.processes.find import find_instances
-from experimento.processes.restarter import Restarter
 from experimento.processes.waiting import wait_until
 from experimento.supervision.broker import find_binary, find_free_port
 from experimento.system.reading import read_system

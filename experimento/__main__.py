@@ -29,7 +29,7 @@ from comun.installation import read_version
 from comun.log_lines import install_record_factory
 from comun.reasons import reason
 from comun.text import clean_lines
-from experimento.cli import localized
+from experimento.cli import extension, localized
 from experimento.cli.localized import lang
 from experimento.exits import Exit
 
@@ -80,8 +80,7 @@ PURPOSES = (
         {
             "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
             "check": N_("Prueba una vez ese archivo, o un archivo de destinos."),
-            "diagnose": N_("Dice qué puede fallar con sus ajustes; --prove lo demuestra."),
-            "accept": N_("Acepta hallazgos de ese diagnóstico, para que solo falle lo nuevo."),
+            **{name: summary for name, (_module, summary) in extension.COMMANDS.items()},
             "account": N_("Dice qué pasó con cada petición real: hecha, fallida o perdida."),
         },
     ),
@@ -90,7 +89,7 @@ COMMANDS = {  # name: (module, help); the module has a click command called `com
     name: ("experimento.cli." + ("send_alert" if name == "test-alert" else name.replace("-", "_")), summary)
     for purpose in PURPOSES
     for name, summary in purpose.commands.items()
-}
+} | extension.COMMANDS
 REPORTING_COMMANDS = ("load", "faults", "plan", "capacity", "report", "compare", "diagnose", "account")
 # These always read `.env`. Those that can also be about another system decide when they know their experiment file.
 SUITE_COMMANDS = (

@@ -33,7 +33,7 @@ class Kind(NamedTuple):
 
 
 _ROLES = ("log_manager", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter")
-_FOLDERS = ("comun", "experimento", "observatorio", *_ROLES)
+_FOLDERS = ("celery_proof", "comun", "experimento", "observatorio", *_ROLES)
 KINDS = (
     Kind(
         OURS,

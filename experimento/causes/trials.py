@@ -1,6 +1,6 @@
 """The table of the kinds of fault that `diagnose --prove` injects.
 
-A new kind is a row here, and a module in `experimento/proof/inject/kinds/` that is named after the row's code. The
+A new kind is a row here, and a module in `celery_proof/proof/inject/kinds/` that is named after the row's code. The
 table is in this package because each cause names the kind that proves it.
 """
 

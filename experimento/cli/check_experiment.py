@@ -29,6 +29,7 @@ from experimento.account.structure import collect_end_times
 from experimento.account.waiting import examine_queues
 from experimento.causes.catalogue import DIAGNOSES
 from experimento.causes.endings import describe_ending, describe_waits, format_outcome
+from experimento.cli import extension
 from experimento.cli.init_output import make_reporter
 from experimento.cli.vary_offer import list_offered_fields, offer_to_vary
 from experimento.discovery.call import iter_json_leaves
@@ -101,16 +102,8 @@ def check_experiment(file: Path, wait: float) -> Exit:
                 file=name,
             )
         )
-    elif system.journals and system.has_load:
-        echo(
-            _(
-                "El archivo funciona. Para ver sus riesgos: python -m experimento diagnose --experiment {file}",
-                file=name,
-            )
-        )
-        if not windows.IS_WINDOWS:
-            command = _("python -m experimento diagnose --experiment {path} --prove --severity high", path=name)
-            echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
+    elif system.journals and system.has_load and (suggest := extension.find_hook("check")):
+        suggest(file)
     elif not faults:
         echo(_("El archivo funciona. Para medirlo: python -m experimento load --experiment {file}", file=name))
     else:

@@ -31,7 +31,7 @@ from comun.installation import accounting_install_command, shell_join
 from comun.reasons import describe_error
 from comun.secrets import mask_url
 from experimento.account.brokers import snapshot as brokers
-from experimento.cli import localized
+from experimento.cli import extension, localized
 from experimento.cli.init_output import make_reporter, update_file, write_experiment, write_secrets
 from experimento.cli.options import system as system_options
 from experimento.cli.options.quantities import Seconds
@@ -44,12 +44,8 @@ from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import AUTO
 from experimento.discovery.vault import Vault
 from experimento.exits import Exit
-from experimento.faults.support import describe_refusal
-from experimento.journal.worker_records import read_workers
-from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo
 from experimento.processes.paths import PathSpeller
-from experimento.supervision import windows
 from experimento.system.file import env_file
 from experimento.system.file.scaffold import Operation, RunningWorker, pick_operation, render_starter_file
 from experimento.system.file.schema import derive_system_name
@@ -236,31 +232,8 @@ def _write_from_task(order: DiscoveryRequest, task: TaskRequest) -> None:
 
 
 def _suggest_proof(file: Path) -> None:
-    if windows.IS_WINDOWS:
-        echo(describe_refusal("diagnose --prove"))
-        return
-    command = _(
-        "python -m experimento diagnose --experiment {path} --prove --severity high", path=shell_join(str(file))
-    )
-    echo(_("Después, en un entorno de pruebas, vea qué hay que corregir: {command}", command=command))
-    echo(_("Añada --overlaps para probar también dos ejecuciones a la vez."))
-    if not _has_pauses(file):
-        echo(
-            _(
-                "En un entorno de pruebas, arranque la aplicación con CELERY_ACCOUNTING_PAUSES=1: cada prueba se "
-                "ahorra dos reinicios. No use esa variable en producción."
-            )
-        )
-
-
-def _has_pauses(file: Path) -> bool:
-    """Return whether the running workers of an experiment file are known to have pauses."""
-    try:
-        journals = read_system(file, variable).journals
-    except ConfigurationError:  # the file needs a variable that the user has yet to set
-        return False
-    workers = select_current_workers(read_workers(journals))
-    return bool(workers) and all(worker.can_pause for worker in workers)
+    if suggest := extension.find_hook("init"):
+        suggest(file)
 
 
 def _write_from_curl(order: DiscoveryRequest, curls: Sequence[str], *, force: bool) -> None:

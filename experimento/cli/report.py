@@ -7,12 +7,12 @@ import click
 
 from comun.i18n.language import N_, _
 from comun.installation import shell_join
-from experimento.cli import localized
+from experimento.cli import extension, localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.exits import Exit
-from experimento.output.terminal import echo, make_screen, shorten_path
+from experimento.output.terminal import echo, shorten_path
 from experimento.reports import formats
 from experimento.reports.judge_folder import explain_changed_verdict, judge_folder, read_stored_verdict
 from experimento.reports.run_report import print_report
@@ -63,10 +63,15 @@ def command(
 ) -> Exit:
     if run and run.suffix == ".html" and os.path.isfile(run):  # noqa: PTH113 - the path that a command printed
         run = run.parent
-    if diagnosis := _find_diagnosis(run, runs, is_required=wants_diagnosis):
-        if texts or outage:
-            raise click.UsageError(_("--require y --outage juzgan una ejecución con carga, y no un diagnóstico."))
-        return _report_diagnosis(diagnosis, form, out)
+    is_load = not wants_diagnosis and os.path.isfile((run or runs / "latest") / records.PLAN)  # noqa: PTH113 - likewise
+    if not is_load and (report_diagnosis := extension.find_hook("report")):
+        code: Exit | None = report_diagnosis(
+            run, runs, form, out, is_required=wants_diagnosis, has_requirements=bool(texts or outage)
+        )
+        if code is not None:
+            return code
+    elif wants_diagnosis:
+        raise click.NoSuchOption("--diagnosis")
     folder = _resolve_run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
     required = parse_requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
@@ -89,44 +94,6 @@ def command(
         )
         echo(notice, err=True)
     return Exit(summary["exit"])
-
-
-def _find_diagnosis(run: Path | None, runs: Path, *, is_required: bool) -> Path | None:
-    """Return the folder of the diagnosis to render, or None for a run. Without a folder, the last run comes first."""
-    if not is_required and os.path.isfile((run or runs / "latest") / records.PLAN):  # noqa: PTH113 - as below
-        return None
-    from experimento.diagnosis import history  # noqa: PLC0415 a run's report needs no aiohttp, kombu or redis
-
-    if run and os.path.isfile(run / history.DOCUMENT):  # noqa: PTH113 - Path raises for a long name
-        return run
-    if not is_required and (run or os.path.lexists(runs / "latest")):
-        return None
-    latest = history.find_latest_folder(run or runs)
-    if is_required and not latest:
-        raise records.UnreadableRun(
-            _("{path}: no tiene ningún diagnóstico; lo crea la orden diagnose", path=run or runs)
-        )
-    return latest
-
-
-def _report_diagnosis(folder: Path, form: str, out: Path | None) -> Exit:
-    from experimento.diagnosis import history  # noqa: PLC0415 as above
-    from experimento.diagnosis.model import choose_command_exit_code  # noqa: PLC0415
-    from experimento.diagnosis.report import render  # noqa: PLC0415 as above
-
-    if form not in render.FORMATS:
-        message = _("un diagnóstico tiene estos formatos: {formats}", formats=", ".join(render.FORMATS))
-        raise click.BadParameter(message, param_hint="--format")
-    report = history.read_report(folder)
-    earlier = history.find_earlier_report(folder.resolve().parent, report)
-    if out is not None:
-        formats.write_report(out, render.FORMATS[form](report, earlier))
-        warn_of_wrong_extension(out, form, render.FORMATS)
-    elif form == "text":
-        render.print_text(make_screen(), report, earlier)
-    else:
-        click.echo(render.FORMATS[form](report, earlier), nl=False)
-    return choose_command_exit_code(report)
 
 
 def _resolve_run_folder(path: Path) -> Path:

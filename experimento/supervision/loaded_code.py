@@ -32,7 +32,11 @@ from experimento.supervision.shipped_code import (
 
 STATE_FILE = "code.json"  # in VAR_DIR
 MAX_DIFFS = 20  # in a run; further edited files are only named
-_TOOLS = ("celery_accounting", "experimento")  # shipped without digests, so they would pass for a user's new modules
+_TOOLS = (
+    "celery_accounting",
+    "celery_proof",
+    "experimento",
+)  # shipped without digests, so they would pass for a user's new modules
 _PROBES = ("observatorio.probes.http", "observatorio.probes.queue")
 _DOTTED_NAME = re.compile(r"\w+(?:\.\w+)+")
 _PYTHON_TARGET = re.compile(r"python:([\w.]+):", re.IGNORECASE)

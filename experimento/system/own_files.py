@@ -41,7 +41,7 @@ _GENERATED_FILES = (
 )
 # What belongs to the suite in its checkout.
 _SUITE_ENTRIES = (
-    *("celery_accounting", "comun", "experimento", "log_manager", "monitor", "observatorio"),
+    *("celery_accounting", "celery_proof", "comun", "experimento", "log_manager", "monitor", "observatorio"),
     *("plataforma_de_mensajes", "receptor_de_callcenter", "locustfile.py", "test_monitor.py"),
     *("assets", "benchmarks", "deploy", "docs", "tests", "tools", "README*", "examples/README*", "CHANGELOG.md"),
     *("LICENSE", "Makefile", "pyproject.toml", "requirements*.txt", ".importlinter"),

@@ -11,8 +11,8 @@ import psutil
 import pytest
 import redis
 
+from celery_proof.diagnosis import history
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis import history
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes

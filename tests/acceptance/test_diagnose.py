@@ -10,10 +10,10 @@ from contextlib import suppress
 import pytest
 from click.testing import CliRunner
 
+from celery_proof.cli import diagnose as diagnose_cli
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis.model import RiskState, judge_risks
 from experimento.causes.catalogue import Diagnosis
-from experimento.cli import diagnose as diagnose_cli
-from experimento.diagnosis import history
-from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
 from experimento.journal.worker_records import read_workers
 from tests.support import forks

@@ -11,8 +11,8 @@ from urllib.request import Request, urlopen
 import psutil
 import pytest
 
+from celery_proof.diagnosis.model import RiskState, judge_risks
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
 from tests.support import accounted, forks
 from tests.support.crashed import LATE, crashed_app

@@ -7,8 +7,8 @@ import sys
 
 import pytest
 
+from celery_proof.diagnosis.model import UNCRASHED
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.model import UNCRASHED
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import EARLY, LATE, crashed_app, list_outcomes, live_only

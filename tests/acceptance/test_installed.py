@@ -23,7 +23,7 @@ from tests.support.waiting import free_port, missing, running_for, wait_until
 from tests.support.watched import serving_world
 
 ROLES = "log_manager monitor plataforma_de_mensajes receptor_de_callcenter"
-PACKAGES = f"celery_accounting comun experimento observatorio {ROLES}"
+PACKAGES = f"celery_accounting celery_proof comun experimento observatorio {ROLES}"
 NOBODY = 65_534
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from experimento.diagnosis.model import choose_exit_code
-from experimento.diagnosis.report.render import FORMATS, render_text
+from celery_proof.diagnosis.model import choose_exit_code
+from celery_proof.diagnosis.report.render import FORMATS, render_text
 from experimento.exits import Exit
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant

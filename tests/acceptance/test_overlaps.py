@@ -12,7 +12,7 @@ from operator import attrgetter
 
 import pytest
 
-from experimento.diagnosis.ranking import rank_findings
+from celery_proof.diagnosis.ranking import rank_findings
 from experimento.exits import Exit
 from tests.support.races.cases import Case, make_case
 from tests.support.races.deployment import VIEW_TASKS, deploy_races, prove_variant, prove_view

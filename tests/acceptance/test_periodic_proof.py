@@ -8,7 +8,7 @@ from contextlib import closing
 
 import pytest
 
-from experimento.diagnosis.harms import list_harms
+from celery_proof.diagnosis.harms import list_harms
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.reminders import PREPARE, reminders

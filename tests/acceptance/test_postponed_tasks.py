@@ -5,8 +5,8 @@ import tomllib
 
 import pytest
 
+from celery_proof.diagnosis.model import RiskState, judge_risks
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.model import RiskState, judge_risks
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.manual_shop import manual_shop, read_examples, write_task

@@ -5,7 +5,7 @@ import pytest
 from tests.support.accounted import ROOT
 from tests.support.bugs.deployment import deploy_bug
 from tests.support.recordings import save_recording
-from tests.unit.experimento.diagnosis.test_public_bugs import BUGS, check_bug
+from tests.unit.celery_proof.diagnosis.test_public_bugs import BUGS, check_bug
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(3_600)]
 

@@ -9,10 +9,10 @@ from xml.etree import ElementTree as ET
 
 import pytest
 
-from experimento.diagnosis import history
+from celery_proof.diagnosis import history
+from celery_proof.proof.shared_trials import is_claim_standing
 from experimento.exits import Exit
 from experimento.journal.worker_records import read_workers
-from experimento.proof.shared_trials import is_claim_standing
 from tests.support.races.cases import WORK, Case
 from tests.support.races.deployment import deploy_races, prove_variant
 from tests.support.recordings import mark_recorded

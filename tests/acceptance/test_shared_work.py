@@ -9,8 +9,8 @@ from email import message_from_bytes
 import pytest
 from aiosmtpd.controller import Controller
 
-from experimento.proof.model.row import CrashOutcome
-from experimento.proof.wording import format_point
+from celery_proof.proof.model.row import CrashOutcome
+from celery_proof.proof.wording import format_point
 from tests.support import forks
 from tests.support.crashed import CrashedApp, live_only
 from tests.support.waiting import free_port, wait_until

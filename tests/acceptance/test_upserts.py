@@ -2,7 +2,7 @@
 
 import pytest
 
-from experimento.proof.model.points import has_missing
+from celery_proof.proof.model.points import has_missing
 from tests.support.races.deployment import deploy_races
 
 pytestmark = pytest.mark.extended

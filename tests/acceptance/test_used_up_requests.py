@@ -4,8 +4,8 @@ import re
 
 import pytest
 
+from celery_proof.diagnosis.harms import list_harms
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.harms import list_harms
 from experimento.exits import Exit
 from tests.support import forks
 from tests.support.crashed import crashed_app

@@ -3,9 +3,9 @@
 import pytest
 import redis
 
+from celery_proof.proof.model.points import Doubt
+from celery_proof.proof.model.row import CrashOutcome
 from experimento.exits import Exit
-from experimento.proof.model.points import Doubt
-from experimento.proof.model.row import CrashOutcome
 from tests.support.races.cases import Case
 from tests.support.races.deployment import deploy_races, prove_variant
 from tests.support.recordings import mark_recorded

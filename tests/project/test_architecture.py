@@ -17,7 +17,7 @@ from comun.messages import Role
 ROOT = Path(__file__).parents[2]
 ROLES = ("monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager")
 LAUNCHERS = {role.module for role in Role} | {"monitor.wiring"}
-PACKAGES = ("celery_accounting", "comun", "experimento", "observatorio", *ROLES)
+PACKAGES = ("celery_accounting", "celery_proof", "comun", "experimento", "observatorio", *ROLES)
 CLOCKS = {"now", "utcnow", "today"}
 CHANCE = {"random.Random"}  # what a pure module may know of it: the type of an argument
 # What connects, opens, starts or reads the clock as soon as it is called.

@@ -20,6 +20,7 @@ CODE = (
     "receptor_de_callcenter",
     "log_manager",
     "experimento",
+    "celery_proof",
 )
 KEY = re.compile(r"suite:|_kombu\.")
 

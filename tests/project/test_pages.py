@@ -16,10 +16,11 @@ PAGES = [
     *ROOT.glob(".github/*.md"),
 ]
 PAGES += [ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
+PAGES += (ROOT / "celery_proof").glob("README*.md")
 CODE = (
     "observatorio",
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),
-    *("experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
+    *("celery_proof", "experimento", "assets", "benchmarks", "deploy", "tests", "tools"),
 )
 MADE = ("dist/", "runs/", "var/", "VAR_DIR/", "benchmarks/results/")  # what the program makes is in no checkout
 READERS = ("shop/", "site/", "PWD/", "examples/shop/second.pid")  # the reader's own files, in examples

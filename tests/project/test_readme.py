@@ -9,6 +9,7 @@ import pytest
 from comun.installation import ROOT
 
 PAIRS = {"README": (ROOT / "README.md", ROOT / "README.en.md")}  # the Spanish page and the English one
+PAIRS["celery_proof"] = (ROOT / "celery_proof" / "README.md", ROOT / "celery_proof" / "README.en.md")
 PAIRS["examples"] = (ROOT / "examples" / "README.md", ROOT / "examples" / "README.en.md")
 PAIRS |= {f"es/{page.stem}": (page, ROOT / "docs" / page.name) for page in sorted((ROOT / "docs" / "es").glob("*.md"))}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)

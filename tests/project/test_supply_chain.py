@@ -25,6 +25,7 @@ CODE = (
     "receptor_de_callcenter",
     "log_manager",
     "experimento",
+    "celery_proof",
 )
 LOCKS = ("requirements", "requirements-dev")
 as_shipped = pytest.mark.extended  # in the gate, and not in `make test`, which must pass with a student's packages

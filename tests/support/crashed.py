@@ -15,13 +15,13 @@ from pathlib import Path
 
 import psutil
 
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis.replay import replay_proof
+from celery_proof.diagnosis.stored_proof import EVIDENCE, read_proof
+from celery_proof.proof.model.row import CrashOutcome
 from comun.i18n.language import use_language
 from comun.shell import start_command
-from experimento.diagnosis import history
-from experimento.diagnosis.replay import replay_proof
-from experimento.diagnosis.stored_proof import EVIDENCE, read_proof
 from experimento.journal.worker_records import read_workers
-from experimento.proof.model.row import CrashOutcome
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system
 from tests.support import accounted, forks, recordings

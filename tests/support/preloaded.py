@@ -56,7 +56,8 @@ def load(profile):
 
 def _load_commands(language):
     import_module("comun.i18n.language").use(language)  # before click is imported, as in a command
-    for command in pkgutil.iter_modules(import_module("experimento.cli").__path__):
-        import_module(f"experimento.cli.{command.name}")
+    for package in ("experimento.cli", "celery_proof.cli"):
+        for command in pkgutil.iter_modules(import_module(package).__path__):
+            import_module(f"{package}.{command.name}")
     import_module("comun.dependencies").find_stale_packages()  # these two cache their results
-    import_module("experimento.diagnosis.stored_proof")._make_adapter()
+    import_module("celery_proof.diagnosis.stored_proof")._make_adapter()

@@ -15,12 +15,12 @@ from typing import NamedTuple
 import pytest
 from markupsafe import Markup
 
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis.model import DiagnosisReport, choose_command_exit_code
+from celery_proof.diagnosis.replay import replay_proof
+from celery_proof.diagnosis.report.render import render_page, render_text
+from celery_proof.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys, read_proof, write_proof
 from comun.i18n.language import use_language
-from experimento.diagnosis import history
-from experimento.diagnosis.model import DiagnosisReport, choose_command_exit_code
-from experimento.diagnosis.replay import replay_proof
-from experimento.diagnosis.report.render import render_page, render_text
-from experimento.diagnosis.stored_proof import EVIDENCE, StoredProof, hash_trial_keys, read_proof, write_proof
 from experimento.system.reading import read_system
 from tests.support.accounted import ROOT
 

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import OWN_VALUE, Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
+from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.judge.model import Analysis
+from celery_proof.proof.judge.verdict import CRASH_POLICY, judge_trial, make_row
+from celery_proof.proof.model.evidence import Crash, Evidence, Observation
+from celery_proof.proof.model.points import CrashPoint, NextEffect
+from celery_proof.proof.model.steps import CrashStep
 from experimento.causes.trials import Trial
-from experimento.proof.compare.usual import Baseline, UsualRequest
-from experimento.proof.judge.model import Analysis
-from experimento.proof.judge.verdict import CRASH_POLICY, judge_trial, make_row
-from experimento.proof.model.evidence import Crash, Evidence, Observation
-from experimento.proof.model.points import CrashPoint, NextEffect
-from experimento.proof.model.steps import CrashStep
 
 TASK = "work"
 

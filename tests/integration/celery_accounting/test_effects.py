@@ -2,7 +2,7 @@
 
 import pytest
 
-from experimento.proof.inject.pauses import publish_named_effects
+from celery_proof.proof.inject.pauses import publish_named_effects
 from tests.support.effects_bench import is_harmless, open_bench, summarise
 
 SETUP = """

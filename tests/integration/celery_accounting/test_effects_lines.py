@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from experimento.diagnosis.source import read_excerpts
+from celery_proof.diagnosis.source import read_excerpts
 from tests.support.effects_bench import open_bench
 from tests.support.waiting import wait_until
 

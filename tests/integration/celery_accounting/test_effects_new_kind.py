@@ -31,9 +31,9 @@ from pathlib import Path
 
 from celery_accounting.effects.hooks import install_hooks
 from experimento.journal.effects import EffectTail
-from experimento.proof.compare.comparison import Reference
-from experimento.proof.model.recording import OwnedEffect, Recording
-from experimento.proof.wording import format_difference
+from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.model.recording import OwnedEffect, Recording
+from celery_proof.proof.wording import format_difference
 
 install_hooks()
 import notebook

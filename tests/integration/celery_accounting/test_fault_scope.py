@@ -12,7 +12,7 @@ from celery_accounting import delays, faults, identity, pause
 from celery_accounting.effects.injection import DESCENDANT
 from celery_accounting.faults import MAX_HURRIED
 from celery_accounting.ticks import TICK
-from experimento.journal.agent_files import write_for_agent
+from celery_proof.processes.agent_files import write_for_agent
 from tests.support import accounted
 from tests.support.effects_bench import open_bench
 from tests.support.rabbitmq import virtual_host

@@ -6,7 +6,7 @@ import uuid
 import pytest
 
 from celery_accounting.faults import ANY_TASK, ClockEvent, ClockEventKind
-from experimento.proof.inject.key_clock import KeyClock
+from celery_proof.proof.inject.key_clock import KeyClock
 from tests.support.effects_bench import open_bench
 
 pytestmark = pytest.mark.extended

@@ -5,8 +5,8 @@ import os
 import pytest
 
 from celery_accounting import pause
+from celery_proof.proof.inject.pauses import PauseControl
 from experimento.journal.worker_records import read_workers
-from experimento.proof.inject.pauses import PauseControl
 from tests.support.flawed import flawed
 from tests.support.waiting import wait_until
 

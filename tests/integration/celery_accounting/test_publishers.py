@@ -9,8 +9,8 @@ from urllib.request import urlopen
 
 import pytest
 
-from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
-from experimento.diagnosis.report.risk_text import explain_risk
+from celery_proof.diagnosis.inspection import inspect_deployment, read_current_workers
+from celery_proof.diagnosis.report.risk_text import explain_risk
 from experimento.journal.worker_records import read_publishers, read_workers
 from experimento.system.reading import read_system
 from tests.support import accounted, forks

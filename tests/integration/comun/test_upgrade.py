@@ -10,6 +10,7 @@ import pytest
 
 from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
+from celery_proof.diagnosis.source import read_excerpts
 from comun import store
 from comun.checks import Check
 from comun.config.settings import Settings
@@ -23,7 +24,6 @@ from comun.messaging.dead_letters import DeadLetters
 from comun.messaging.envelope import unwrap
 from comun.store import requirements as store_requirements
 from comun.store.outbox import Outbox
-from experimento.diagnosis.source import read_excerpts
 from experimento.exits import Exit
 from experimento.journal.effects import EffectTail
 from experimento.journal.worker_records import read_beats, read_publishers, read_workers

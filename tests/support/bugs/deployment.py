@@ -9,7 +9,7 @@ from contextlib import ExitStack, contextmanager
 
 import psutil
 
-from experimento.diagnosis import history
+from celery_proof.diagnosis import history
 from tests.support import forks
 from tests.support.crashed import CrashedApp
 from tests.support.postgres import create_database

@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from typing import NamedTuple
 
+from celery_proof.diagnosis.inspection import inspect_deployment, read_current_workers
+from celery_proof.diagnosis.report import render
+from celery_proof.diagnosis.report.patch_text import SENTENCES
 from comun.config.settings import variable
-from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
-from experimento.diagnosis.report import render
-from experimento.diagnosis.report.patch_text import SENTENCES
 from experimento.output.terminal import WIDE, make_literal_console
 from experimento.system.reading import read_system
 from tests.support.delivery.deployment import Deployment, RabbitBroker, RedisBroker

@@ -10,9 +10,9 @@ from contextlib import ExitStack, contextmanager
 import redis
 import sqlalchemy
 
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis.stored_proof import read_proof
 from comun.i18n.language import use_language
-from experimento.diagnosis import history
-from experimento.diagnosis.stored_proof import read_proof
 from tests.support import forks
 from tests.support.crashed import CrashedApp
 from tests.support.postgres import create_database, find_programs

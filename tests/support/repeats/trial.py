@@ -11,10 +11,10 @@ from itertools import pairwise
 from typing import NamedTuple
 from xmlrpc.client import ServerProxy
 
+from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.model.points import EffectDifference
+from celery_proof.proof.model.recording import WEB, OwnedEffect, Recording
 from experimento.journal.effects import EffectTail
-from experimento.proof.compare.comparison import Reference
-from experimento.proof.model.points import EffectDifference
-from experimento.proof.model.recording import WEB, OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.repeats.cases import Case, Variant
 from tests.support.repeats.database import ShopDatabase

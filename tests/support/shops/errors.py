@@ -14,7 +14,7 @@ from enum import StrEnum
 import redis
 from celery import Celery
 
-from experimento.proof.model.row import CrashOutcome, CrashRow
+from celery_proof.proof.model.row import CrashOutcome, CrashRow
 from tests.support import forks
 from tests.support.shops.deployment import Shop, Truth
 from tests.support.shops.handlers import FAILURE

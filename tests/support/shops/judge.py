@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Sequence
 from itertools import combinations
 
+from celery_proof.diagnosis.model import DiagnosisReport
+from celery_proof.proof.model.points import Deviation, EffectDifference
+from celery_proof.proof.model.row import CrashOutcome, CrashRow
+from celery_proof.proof.wording import format_point
 from experimento.causes.trials import Trial
-from experimento.diagnosis.model import DiagnosisReport
-from experimento.proof.model.points import Deviation, EffectDifference
-from experimento.proof.model.row import CrashOutcome, CrashRow
-from experimento.proof.wording import format_point
 from tests.support.shops.deployment import Truth
 from tests.support.shops.plan import UNSEEN, Handover
 from tests.support.shops.source import Source

@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from enum import StrEnum
 
-from experimento.proof.model.points import CrashPoint
+from celery_proof.proof.model.points import CrashPoint
 from tests.support.shops.deployment import Truth
 from tests.support.shops.error_plan import RETRY_DELAY, UPLOADS, Pattern
 from tests.support.shops.handlers import FAILURE, HandlingSource, State

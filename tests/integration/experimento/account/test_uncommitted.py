@@ -9,10 +9,10 @@ import pytest
 from celery_accounting.effects import record
 from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.publisher_record import SUFFIX
+from celery_proof.diagnosis.inspection import inspect_deployment, read_current_workers
+from celery_proof.diagnosis.model import ENDED_UNCOMMITTED, RiskState, judge_risks
+from celery_proof.diagnosis.report.risk_text import explain_risk
 from experimento.causes.catalogue import Diagnosis
-from experimento.diagnosis.inspection import inspect_deployment, read_current_workers
-from experimento.diagnosis.model import ENDED_UNCOMMITTED, RiskState, judge_risks
-from experimento.diagnosis.report.risk_text import explain_risk
 from experimento.journal.uncommitted import read_publications, select_running
 from experimento.system.reading import read_system
 from tests.support.flawed import flawed

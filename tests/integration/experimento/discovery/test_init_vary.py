@@ -10,7 +10,7 @@ import uuid
 
 import pytest
 
-from experimento.proof.observe.sending import LockedOut, RateLimited, Refused, Reply
+from celery_proof.proof.observe.sending import LockedOut, RateLimited, Refused, Reply
 from experimento.system.reading import read_system
 from tests.integration.experimento.discovery.test_init_curl import experimento, running
 from tests.support.accounted import ROOT

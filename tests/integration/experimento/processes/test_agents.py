@@ -14,12 +14,12 @@ import pytest
 
 import celery_accounting
 from celery_accounting.worker_record import WorkerRecord
+from celery_proof.processes.agents import START_TIME_ERROR, check_agents
 from comun.errors import ConfigurationError
 from comun.installation import ROOT
 from comun.process_start import read_start_time
 from experimento.exits import Exit
 from experimento.journal.worker_records import read_agents
-from experimento.processes.agents import START_TIME_ERROR, check_agents
 from experimento.system.reading import read_system
 from tests.support import forks
 from tests.support.waiting import free_port, wait_until

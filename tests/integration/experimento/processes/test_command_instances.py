@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 from pydantic import ValidationError
 
+from celery_proof.processes.restarter import Restarter
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.target import list_faults
 from experimento.journal.containers import Container, ContainerProcess
 from experimento.processes.find import require_instance
-from experimento.processes.restarter import Restarter
 from experimento.system import containers
 from experimento.system.file.schema import Process
 from tests.support import compose

@@ -13,15 +13,15 @@ import psutil
 import pytest
 import redis
 
+from celery_proof.processes.restarter import Restarter
+from celery_proof.processes.start_output import StartOutput
+from celery_proof.proof.under_load import LoadRunner, ProofStep, make_load
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.causes.trials import Trial
 from experimento.faults.actions import end, inject
 from experimento.faults.target import list_faults
 from experimento.processes.find import find_instances
-from experimento.processes.restarter import Restarter
-from experimento.processes.start_output import StartOutput
-from experimento.proof.under_load import LoadRunner, ProofStep, make_load
 from experimento.supervision import rollback
 from experimento.supervision.broker import find_binary
 from experimento.system.reading import read_system

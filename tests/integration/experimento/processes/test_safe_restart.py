@@ -9,12 +9,12 @@ from contextlib import nullcontext
 
 import pytest
 
+from celery_proof.processes.restarter import Restarter
 from comun.errors import SuiteError
 from comun.shell import start_command
 from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.processes import local
 from experimento.processes.find import require_instance
-from experimento.processes.restarter import Restarter
 from experimento.system.reading import read_system
 from tests.integration.experimento.discovery.test_process_titles import SETPROCTITLE
 from tests.support.crashed import crashed_app

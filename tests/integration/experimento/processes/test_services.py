@@ -5,7 +5,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
-from experimento.processes import services
+from celery_proof.processes import services
 
 
 def test_a_port_that_takes_connections_is_serving_only_once_it_answers():

@@ -35,12 +35,12 @@ experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
 from experimento.causes.model import Expected
 from experimento.causes.trials import Trial
-from experimento.diagnosis import history
-from experimento.diagnosis import model
-from experimento.diagnosis.report import render
-from experimento.diagnosis import risks as predictions
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis import model
+from celery_proof.diagnosis.report import render
+from celery_proof.diagnosis import risks as predictions
 from experimento.causes.model import Deployment
-from experimento.proof.under_load import Proof
+from celery_proof.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
 
 finding = only([received(), started(), failed("OSError: [Errno 28]")], [worker()])

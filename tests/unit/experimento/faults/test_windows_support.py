@@ -5,9 +5,10 @@ import re
 import pytest
 from click.testing import CliRunner
 
+from celery_proof.cli import diagnose
 from comun.errors import SuiteError
 from comun.installation import ROOT
-from experimento.cli import diagnose, faults
+from experimento.cli import faults
 from experimento.supervision import windows
 
 REPLICAS = ["--experiment", str(ROOT / "examples/replicas/experiment.toml")]

@@ -8,11 +8,11 @@ import sys
 
 import pytest
 
+from celery_proof.diagnosis import history
+from celery_proof.diagnosis.stored_proof import read_proof
 from comun import files
 from comun.inputs.text_reader import GIB, MIB, TooLarge
 from comun.installation import ROOT
-from experimento.diagnosis import history
-from experimento.diagnosis.stored_proof import read_proof
 from experimento.journal import worker_records
 from experimento.journal.effects import EffectTail
 from experimento.reports.judge_folder import judge_folder
@@ -27,7 +27,7 @@ PROOF = ROOT / "tests/fixtures/b4398b67/replay"
 CAPPED = """
 import resource, sys, psutil
 from experimento.__main__ import run
-import experimento.cli.diagnose
+import celery_proof.cli.diagnose
 resource.setrlimit(resource.RLIMIT_AS, (psutil.Process().memory_info().vms + 10**8,) * 2)
 sys.exit(run())
 """

@@ -1,0 +1,653 @@
+"""Send requests without a fault, to learn their tasks and effects and where they can be crashed.
+
+This is the first part of a proof. `session` calls `follow_request` to learn the tasks, restarts the application with
+the agent recording, and calls `record_effects` to learn the effects. Each returns the faults to try, which `planning`
+lists. Every trial then sends its request through `run_request`, and may call `check_next_request` afterwards.
+
+- A *probe* sends one request, and reads from the journals what it does.
+- A *sibling* is a task that the request publishes apart from the task with its id, as a view's second `delay()` does.
+- A *relay* publishes the request's task later, as from an outbox.
+- A *late effect* is one that the web server has after its response, such as a mail that a thread sends.
+- A *row* is a line of the report's table. Its outcome is `ONCE` if the request ended well.
+
+The package `compare` defines *baseline*, *usual* and *site*.
+"""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
+from typing import NamedTuple, TypeVar
+
+from celery_accounting.event import Kind
+from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
+from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.judge.model import Analysis
+from celery_proof.proof.judge.uncrashed import UncrashedRequest, UncrashedRequests
+from celery_proof.proof.judge.verdict import analyze, choose_policy, judge_trial
+from celery_proof.proof.model.declarations import Declarations
+from celery_proof.proof.model.evidence import NO_CRASH, Evidence
+from celery_proof.proof.model.points import BASELINE, CrashPoint
+from celery_proof.proof.model.recording import list_effects, select_outside_tasks
+from celery_proof.proof.model.row import CrashOutcome, CrashRow
+from celery_proof.proof.observe.baselines import BaselineSearch, RecordedRequest
+from celery_proof.proof.observe.damage import DamageLog
+from celery_proof.proof.observe.effects import EffectWatcher, suggests_relay
+from celery_proof.proof.observe.postponed import PostponedTasks
+from celery_proof.proof.observe.probe import CONFIRMATION, REMINDER_INTERVAL, Probe, WaitListener
+from celery_proof.proof.observe.refusals import Refusals
+from celery_proof.proof.observe.request_state import wait_for_state
+from celery_proof.proof.observe.sending import LockedOut, Missed, Refused, Unreachable
+from celery_proof.proof.observe.time_limits import TimeLimits
+from celery_proof.proof.observe.trailing import TrailingWork
+from celery_proof.proof.planning import plan_crashes, plan_web_faults
+from comun.config.durations import spoken
+from comun.config.settings import Settings
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from comun.text import clean
+from experimento.journal.siblings import Siblings
+from experimento.journal.trace import Trace
+from experimento.journal.worker_records import read_beats
+from experimento.journal.workers import Worker
+from experimento.processes.find import find_instances
+from experimento.processes.instance import BROKER, Instance, list_workers
+from experimento.processes.waiting import READY
+from experimento.system.evidence.application import ApplicationEvidence
+from experimento.system.preparation import prepare_request
+from experimento.system.reading import System
+
+_MAX_BASELINES = 8  # the most requests to send in search of two with the same effects
+MAX_HARMED = 10  # requests in a row that may fail by themselves, once another has ended well
+_MAX_FIRST_HARMED = 4  # the same, while none has ended well
+_SLOW_FAILURE = 120.0  # seconds; a first request that takes longer to fail, as after retries, is the only one
+_MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
+_RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
+_Predictor = Callable[[UsualRequest], UsualRequest]  # as `ProofRequest.add_predictions`
+_T = TypeVar("_T")
+
+
+class CrashPlan(NamedTuple):
+    """The row of a request without a fault, and the crashes, errors and overlaps to try: none if it went wrong."""
+
+    baseline: CrashRow
+    points: Sequence[CrashPoint] = ()
+
+    @property
+    def has_only_view(self) -> bool:
+        """Whether the request ended well without running any task, since all are due much later.
+
+        That needs the tasks to be due after `[app] longest` too, and every witness to be satisfied without them. Only
+        the view then gets trials.
+        """
+        return self.baseline.outcome is CrashOutcome.ONCE and not self.points
+
+    @property
+    def task_names(self) -> frozenset[str]:
+        return frozenset(point.task for point in self.points)
+
+
+class Follower:
+    """What a proof knows about the application's request. Methods raise SuiteError if the proof cannot go on."""
+
+    def __init__(self, system: System, settings: Settings, on_wait: WaitListener) -> None:
+        self.system = system
+        self._on_wait = on_wait
+        self._sources = ApplicationEvidence(system, settings, started=time.time())
+        self._journals, _query = self._sources.question((), 0.0)  # kept, so that each account reads only new lines
+        self._siblings = Siblings(excluded=set(self._journals.ignore), earlier=set())
+        self._used_process_names: set[str] = set()  # the `[[process]]` tables that ran a task of the request
+        self._task_names = {hop.task for hop in system.tables.hop}
+        self.postponed = PostponedTasks(system)
+        no_siblings = Siblings(excluded=set(), earlier=set())
+        self.time_limits = TimeLimits(system)
+        observer = Probe(
+            self._sources, self._journals, no_siblings, PostponedTasks(system), on_wait, time_limits=self.time_limits
+        )
+        self.trailing = TrailingWork(system, observer, self._siblings, self._journals.ignore)
+        self._expects_late_effects = False  # the web server may have effects after its response
+        self._lateness = 0.0  # extra seconds to wait for those late effects
+        self._on_request: Callable[[], object] = lambda: None
+        self._refusals = Refusals(on_wait)
+        self._knows_tasks = False  # a request has ended well while its siblings were looked for
+        self._uncompared: list[tuple[UncrashedRequest, Probe]] = []  # those followed before the baselines were chosen
+        self.uncrashed = UncrashedRequests()
+        self.damage = DamageLog()
+        self.handler_tasks: set[str] = set()  # the names of the tasks that only injected errors ran, such as errbacks
+        self.queues: set[str] = set()
+        self.request_seconds = 0.0  # how long the baseline took
+        self.claim_seconds = 0.0  # how long the proof has waited for claims
+        self.countdowns: dict[str, float] = {}  # the seconds for which every request waits, by task name
+        self.watcher: EffectWatcher | None = None  # None unless the workers record effects
+        self.web = ""  # the `[[process]]` that had the effects of the web request
+
+    def follow_request(self) -> CrashPlan:
+        """Return the crashes to try in the request's tasks, which it learns by sending a request without a fault."""
+        self._journals.read()
+        self._siblings.earlier.update(self._journals.sample)  # the tasks so far are not this request's
+        row, probe = self._follow_until_success(finds_siblings=True)
+        siblings_by_request = [probe.siblings]
+
+        # What looks like a sibling may be another client's task. An idle period and a second request show that.
+        if probe.siblings and row.outcome is CrashOutcome.ONCE:
+            self._learn_foreign_tasks(probe)
+            row, probe = self._follow_until_success(finds_siblings=True)
+            siblings_by_request.append(probe.siblings)
+
+        self.queues |= probe.trace.queues - {""}
+        if probe.has_only_postponed_tasks:  # no other task shows which workers are the application's
+            self.queues |= {event.detail for event in probe.postponed_events if event.kind == Kind.RECEIVED} - {""}
+        if row.outcome is not CrashOutcome.ONCE:
+            return CrashPlan(row)
+
+        self._siblings.learn(siblings_by_request, has_journal=probe.has_journal, has_id=probe.has_id)
+        self._siblings.late = probe.late_tasks
+        self.request_seconds = row.seconds
+        self.countdowns = self.postponed.find_awaited_delays(probe.own_tasks)
+        self._knows_tasks = True
+        return CrashPlan(row, self._plan_task_crashes(probe))
+
+    def record_effects(self, on_request: Callable[[], object], add_predictions: _Predictor) -> CrashPlan:
+        """Return the faults to try in the web server and the tasks, now that the agent records their effects.
+
+        It sends requests until two have the same effects, and keeps the baselines with which each trial is compared.
+        `on_request` is called before each request from now on.
+        """
+        services = find_services(self.system)
+        self._on_request = on_request
+        self._expects_late_effects = bool(services)
+        search = BaselineSearch(self._siblings)
+        self._uncompared.clear()  # nothing was recorded of them
+        for _request in range(_MAX_BASELINES):
+            row, probe = self._follow_recorded_request(services)
+            if row.outcome is not CrashOutcome.ONCE:
+                return CrashPlan(row)
+            baseline_row = replace(row, is_compared=True)
+            search.add(self._make_baseline(probe, services))
+            if search.has_matching_pair:
+                break
+
+        baselines = search.choose_baselines()
+        watcher = self._start_watcher(baselines, add_predictions)
+        self._compare_earlier_requests(watcher)
+        web_points = plan_web_faults(self.web, watcher.gaps)
+        task_points = self._plan_task_crashes(baselines[-1].probe)
+        return CrashPlan(baseline_row, web_points + task_points)
+
+    def run_request(self, send: Callable[[Probe], _T]) -> _T:
+        """Return what `send` returns for a new probe. After a short rate limit, wait and call it again.
+
+        Raises LockedOut, and from then on sends nothing more.
+        """
+        waits = 0
+        while True:
+            self.check_lockout()
+            values = prepare_request(self.system)  # before the probe exists, so that its effects are not the request's
+            try:
+                with self.make_probe() as probe:
+                    probe.values = values
+                    result = send(probe)
+                    self._check_no_beat(probe)
+                    return result
+            except LockedOut as exc:
+                self._refusals.wait_or_give_up(exc, earlier_waits=waits)
+            waits += 1
+
+    def check_next_request(self) -> list[UncrashedRequest]:
+        """Return the two failed requests that show that a crash has broken the application, or else an empty list.
+
+        A killed view may leave a lock file, so that every later order fails. It sends up to ten requests, until one
+        ends well. Failures that also happen without a crash, or that an early publication may explain, do not count.
+        """
+        unexplained = []
+        for _try in range(MAX_HARMED):
+            request, probe = self._follow_once(start_timeout=READY)
+            if request.has_ended_well:
+                return []
+            also_fails_without_crash = request.is_harmed and self.uncrashed.is_spontaneous(request)
+            if not also_fails_without_crash:
+                unexplained.append(request)
+            if len(unexplained) < _MAX_FAILURES:
+                continue
+            if self._may_have_run_before_commit(probe):  # such a task may fail in any way
+                return []
+            return unexplained
+        return []
+
+    @property
+    def task_names(self) -> set[str]:
+        """The names of the tasks that any request has had, or that the file declares."""
+        return self._task_names - set(self._journals.ignore) - self._siblings.relays
+
+    @property
+    def has_relay(self) -> bool:
+        """Whether a task is published after the response even without a crash."""
+        return bool(self._siblings.late)
+
+    @property
+    def usual(self) -> UsualRequest | None:
+        return self.watcher.usual if self.watcher else None
+
+    def analyze(self, evidence: Evidence) -> Analysis:
+        """Return how a trial looks so far, to decide whether it needs a further wait or observation."""
+        return analyze(evidence, choose_policy(evidence), self.usual)
+
+    @contextmanager
+    def make_probe(self) -> Iterator[Probe]:
+        """Yield the probe for one request. Afterwards, keep its tasks and effects apart from the next request's."""
+        probe = self._create_probe()
+        self._on_request()
+        try:
+            yield probe
+            self.wait_for_late_effects(probe)
+        except BaseException as exc:  # Ctrl-C too
+            was_turned_away = isinstance(exc, LockedOut) and not probe.id
+            if not was_turned_away:
+                self.damage.note_abandoned(probe)
+            raise
+        finally:
+            probe.close()
+            if self.watcher:
+                self.watcher.leftovers.forget_removed_rows(probe.operations)
+            self._note_request(probe)
+
+    def make_observer(self) -> closing[Probe]:
+        """Return a probe that sends nothing, and from which nothing is learned."""
+        return closing(self._create_probe())
+
+    def check_lockout(self) -> None:
+        """Raise LockedOut if the application has stopped letting the proof's requests in."""
+        self._refusals.check_lockout()
+
+    def follow_missed(self, probe: Probe, miss: Missed) -> UncrashedRequest | None:
+        """Return how a request ended that did not get to its crash, or None if it never reached the application.
+
+        Raises LockedOut if too many in a row were refused.
+        """
+        was_accepted = bool(probe.id)
+        if was_accepted:
+            return self._record_uncrashed(judge_baseline(probe, self.postponed), probe)
+        if not isinstance(miss, Refused):
+            return None
+        request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
+        self._refusals.note_refused_request(miss)
+        return request
+
+    def wait_for_late_effects(self, probe: Probe) -> None:
+        """Wait for the effects that the web server has after its response, if it has any."""
+        if self._expects_late_effects:
+            probe.wait_for_late_effects(self._lateness)
+
+    def list_instances(self) -> list[Instance]:
+        """Return the running `[[process]]` instances that may get one of the request's tasks."""
+        return [instance for instance in find_instances(self.system) if self._may_get_task(instance)]
+
+    def list_workers(self) -> list[Worker]:
+        return list_workers(self.list_instances())
+
+    def wait_for_claim(self, seconds: float) -> None:
+        """Wait for a claim that stops every tick to lapse. A time in a row, like `started_at`, cannot be moved."""
+        seconds_left = seconds
+        while seconds_left > 0:
+            awaited = [_("que caduque una reserva (o libérela en `prepare`)")]
+            self._on_wait(awaited, seconds_left, is_reminder=seconds_left < seconds)
+            time.sleep(min(seconds_left, REMINDER_INTERVAL))
+            seconds_left -= REMINDER_INTERVAL
+        self.claim_seconds += seconds
+
+    def is_refusal_temporary(self) -> bool:
+        """Return whether a new request ends well, after a wait as long as for a rate limit."""
+        if self.system.tables.put.in_worker:  # there is no web server to limit it
+            return False
+        self._refusals.wait_for_possible_rate_limit()
+        request, _probe = self._follow_once()
+        return request.has_ended_well
+
+    def _create_probe(self) -> Probe:
+        probe = Probe(
+            self._sources, self._journals, self._siblings, self.postponed, self._on_wait, time_limits=self.time_limits
+        )
+        if self.watcher:
+            probe.earlier_rows = frozenset(self.watcher.leftovers.rows)
+        return probe
+
+    def _note_request(self, probe: Probe) -> None:
+        """Remember the names of a finished request's tasks, and whether the application accepted it."""
+        if probe.failed_runs:  # after an injected error, a new name is a handler's, such as an errback
+            self.handler_tasks |= {event.name for event in probe.new_events} - self._task_names
+        else:
+            self._task_names |= probe.names
+        if probe.id:  # only an accepted request has one
+            self.trailing.request_count += 1
+        if probe.id or probe.was_crashed:
+            self._refusals.note_accepted_request()
+
+    def _check_no_beat(self, probe: Probe) -> None:
+        """Raise SuiteError if the periodic task has had a tick that is not the proof's, which may take its work."""
+        is_periodic = bool(self.system.tables.put.every)
+        if not is_periodic or not probe.own_tasks:
+            return
+        task = next(iter(probe.own_tasks.values()))
+        ticks = {event.task for event in probe.new_events if event.name == task and not event.parent}
+        foreign_ticks = ticks - probe.own_tasks.keys() - self._siblings.earlier
+        # Both signs are needed: a probe misses a tick between two requests, and a beat without a journal has no record.
+        last_times = [beat.sent[task][-1] for beat in read_beats(self.system.journals) if task in beat.sent]
+        has_beat_sent_it = max(last_times, default=0.0) > self._sources.started
+        if foreign_ticks or has_beat_sent_it:
+            raise SuiteError(
+                _("beat u otro proceso también publica «{task}». Deténgalo o quítele esa tarea, y repita.", task=task)
+            )
+
+    def _may_get_task(self, instance: Instance) -> bool:
+        """Return whether an instance has run a task of the request, or may consume one of its queues."""
+        if instance.process.name in self._used_process_names:
+            return True
+        if self.queues:
+            return any(self.queues.intersection(worker.queues) for worker in instance.workers)
+        put = self.system.tables.put
+        if put.in_worker:  # until the first request, it is unknown to which queue the application routes the task
+            return any(put.task in worker.tasks for worker in instance.workers)
+        return False
+
+    def _learn_foreign_tasks(self, last_request: Probe) -> None:
+        """Send nothing for a while, and remember the names of the tasks that are published all the same."""
+        relay_delay = last_request.seconds if last_request.late_tasks else 0.0
+        with self.make_probe() as idle:
+            self._siblings.foreign = idle.list_foreign_tasks(CONFIRMATION + relay_delay)
+
+    def _may_have_run_before_commit(self, probe: Probe) -> bool:
+        """Return whether a request was accepted by code that is known to publish a task before its commit."""
+        if not probe.id or self.usual is None:
+            return False
+        return self.usual.has_early_publication
+
+    def _follow_recorded_request(self, services: Sequence[Instance]) -> tuple[CrashRow, Probe]:
+        """Return the row and the probe of a new request, which can be a baseline if it ended well."""
+        row, probe = self._follow_until_success(start_timeout=READY)
+        if row.outcome is not CrashOutcome.ONCE:
+            return row, probe
+        suspects_relay = self._suspects_relay(probe, services)
+        if self._knows_tasks and not suspects_relay:
+            return row, probe
+
+        # This request may have tasks that nobody waited for. So learn the tasks anew, and then send another.
+        if suspects_relay:
+            self._siblings.awaits_relay = True
+        self.follow_request()
+        return self._follow_until_success()
+
+    def _follow_until_success(
+        self, *, finds_siblings: bool = False, start_timeout: float = 0.0
+    ) -> tuple[CrashRow, Probe]:
+        """Return the row and the probe of the first request that ends well, or of the last if too many do not.
+
+        An application that has worked once gets more tries. `_follow_once` explains the arguments.
+        """
+        if self.uncrashed.has_success:
+            max_requests = MAX_HARMED
+            max_undecided = _MAX_FAILURES
+        else:
+            max_requests = _MAX_FIRST_HARMED
+            max_undecided = 1
+
+        undecided = 0
+        for _try in range(max_requests):
+            self.time_limits.begin_trial()
+            request, probe = self._follow_once(finds_siblings=finds_siblings, start_timeout=start_timeout)
+            if request.has_ended_well:
+                break
+            if not request.is_harmed:
+                undecided += 1
+            if undecided == max_undecided:  # each may take the whole deadline
+                break
+            has_failed_slowly = request.row.seconds > _SLOW_FAILURE
+            if has_failed_slowly and not self.uncrashed.has_success:
+                break
+        return request.row, probe
+
+    def _follow_once(
+        self, *, finds_siblings: bool = False, start_timeout: float = 0.0
+    ) -> tuple[UncrashedRequest, Probe]:
+        """Send one request without a fault, wait for its end, and return its result and its probe.
+
+        With `finds_siblings`, look for new siblings. An unreachable web server is retried for `start_timeout` seconds.
+        """
+        deadline = time.monotonic() + start_timeout
+
+        def send_and_judge(probe: Probe) -> tuple[CrashRow | None, Probe]:
+            """Return the request's row and its probe. There is no row if the web server may still be starting."""
+            try:
+                probe.send()
+            except Missed as exc:
+                may_be_starting = isinstance(exc, Unreachable) and time.monotonic() < deadline
+                if may_be_starting:
+                    return None, probe
+                return _make_unknown_row(exc, probe), probe
+            if finds_siblings:
+                probe.discover_siblings()
+            return judge_baseline(probe, self.postponed), probe
+
+        while True:
+            row, probe = self.run_request(send_and_judge)
+            if row is not None:
+                needs_another_try = self._extend_wait_for_postponed_tasks(row, probe)
+                if not needs_another_try:
+                    return self._record_uncrashed(row, probe), probe
+            time.sleep(_RETRY_INTERVAL)
+
+    def _extend_wait_for_postponed_tasks(self, row: CrashRow, probe: Probe) -> bool:
+        """Wait longer from now on, if the first request is undecided for that reason. Return whether it will.
+
+        An order's only task has `countdown=60`, and the deadline is 30 s. `[app] longest` may allow that wait.
+        """
+        if self.uncrashed.has_success:
+            return False
+        if row.outcome is not CrashOutcome.UNKNOWN:
+            return False
+        return self.postponed.wait_longer(probe.postponed_tasks)
+
+    def _record_uncrashed(self, row: CrashRow, probe: Probe) -> UncrashedRequest:
+        """Add a request to those without a fault, and return its entry, with the effects that it lacks."""
+        request = self.uncrashed.add(row, probe.trace.failures, probe.operations)
+        if self.watcher is None:  # there are no baselines to compare it with yet
+            self._uncompared.append((request, probe))
+        elif probe.id:
+            self.watcher.note_later_request(probe)
+            if request.has_ended_well:
+                self.watcher.wait_for_helpers(probe)
+            self._add_missing_effects(self.watcher, request, probe)
+        self.damage.note_uncrashed(probe, request.row)
+        if request.has_ended_well:
+            self.uncrashed.note_recovery()
+            self.time_limits.note_request(probe.seconds)
+        return request
+
+    def _compare_earlier_requests(self, watcher: EffectWatcher) -> None:
+        """Store the missing effects of the requests that went wrong before the baselines were chosen.
+
+        Those that ended well may differ harmlessly, as when the first one fills a cache.
+        """
+        for request, probe in self._uncompared:
+            if request.is_harmed or watcher.usual.find_idle_early_task(probe.observe()):
+                self._add_missing_effects(watcher, request, probe)
+                self.damage.note_uncrashed(probe, request.row)
+
+    def _add_missing_effects(self, watcher: EffectWatcher, request: UncrashedRequest, probe: Probe) -> None:
+        """Compare a request without a fault with the baselines, and store with it the effects that it lacks."""
+        observation = watcher.observe(probe, with_relayed=False)
+        missing = self.analyze(Evidence(NO_CRASH, observation=observation)).missing
+        if missing:
+            task_before_commit = watcher.usual.find_idle_early_task(observation)
+            self.uncrashed.add_missing_effects(request, missing, task_before_commit)
+
+    def _start_watcher(self, requests: Sequence[RecordedRequest], add_predictions: _Predictor) -> EffectWatcher:
+        """Return a watcher that has these requests as its baselines. Also learn how long to wait for late effects."""
+        last_probe = requests[-1].probe
+        points = self._plan_task_crashes(last_probe)
+
+        # A late effect that a baseline has seen cannot take longer than the proof has run so far.
+        # One that goes on after that time is foreign, such as a thread's heartbeat.
+        longest_delay = time.time() - self._sources.started
+        delays = self._measure_delays(requests, longest_delay)
+        own_delays = [delay for delay in delays.values() if delay <= longest_delay]
+        foreign_sites = frozenset(site for site, delay in delays.items() if delay > longest_delay)
+        self.trailing.foreign_sites = set(foreign_sites)
+
+        baselines = [replace(request.baseline, foreign_sites=foreign_sites) for request in requests]
+        usual = add_predictions(self._make_usual_request(baselines, points))
+        self.watcher = EffectWatcher(self.system, usual, last_probe)
+        self.time_limits.usual = usual
+        self._expects_late_effects = any(baseline.late_sites for baseline in baselines)
+        self._lateness = max(own_delays, default=0.0)
+        return self.watcher
+
+    def _make_usual_request(self, baselines: Sequence[Baseline], points: Sequence[CrashPoint]) -> UsualRequest:
+        """Return the baselines together with what the experiment file says about the request."""
+        app = self.system.tables.app
+        return UsualRequest(
+            baselines,
+            recorded_tasks=frozenset(point.task for point in points if point.process),
+            web=self.web,
+            needs_work=self.system.tables.put.needs_work and bool(points),  # no task ran, if all are postponed
+            ignored_tasks=app.ignore if app else (),
+            ignored_effects=app.ignore_effects if app else (),
+            postponed_tasks=frozenset(self.postponed.names),
+            has_witness=bool(self.system.tables.witness),
+            may_lack_work=self.system.tables.may_lack_work,
+            has_prepare=bool(self.system.tables.put.prepare),
+            declared=Declarations.from_table(app),
+        )
+
+    def _measure_delays(self, baselines: Sequence[RecordedRequest], longest: float) -> dict[str, float]:
+        """Return, for each site of late effects that recurs, the seconds from the last request to its last effect.
+
+        A mail that followed one request may really be the previous request's, or another client's. So send nothing,
+        and watch each site until it falls silent or has gone on for `longest` seconds.
+        """
+        sites = set.union(*(baseline.late_sites for _probe, baseline in baselines))
+        if not sites:
+            return {}
+        last_sent_at = baselines[-1].probe.sent_at
+        # Late effects are as far apart as the requests.
+        timeout = last_sent_at - baselines[0].probe.sent_at + _RETRY_INTERVAL
+        delays: dict[str, float] = {}
+        with self.make_observer() as idle:
+            while sites:
+                recurring = _wait_for_sites(idle, sites, timeout)
+                if not recurring:
+                    break
+                delay = time.time() - last_sent_at
+                delays |= dict.fromkeys(recurring, delay)
+                if delay > longest:
+                    sites -= recurring
+        return delays
+
+    def _suspects_relay(self, probe: Probe, services: Sequence[Instance]) -> bool:
+        """Return whether there are signs of a relay that the proof has not waited for yet."""
+        is_already_awaited = self._siblings.awaits_relay or self.has_relay
+        if is_already_awaited:
+            return False
+        if self.system.tables.put.task:  # the proof itself publishes the task
+            return False
+        has_relay_process = any(service.process.name == RELAY_PROCESS for service in services)
+        return has_relay_process or suggests_relay(probe.operations)
+
+    def _make_baseline(self, probe: Probe, services: Sequence[Instance]) -> RecordedRequest:
+        """Return a request as a possible baseline. Also identify the web server, if it is still unknown."""
+        service_by_process = self.trailing.map_processes_to_services(probe.operations) if services else {}
+        if not self.web:
+            self.web = _identify_web_server(probe, service_by_process)
+        web_processes = {process for process, name in service_by_process.items() if name == self.web}
+        return RecordedRequest(probe, Baseline(probe.observe(), frozenset(web_processes)))
+
+    def _plan_task_crashes(self, probe: Probe) -> list[CrashPoint]:
+        """Return the faults to try in a request's tasks, apart from relays. Also remember which workers ran them."""
+        # A sibling that only this request had is left out, with its descendants.
+        strays = [sibling.task for sibling in probe.siblings if sibling.name not in self._siblings.expected]
+        stray_tasks = Trace.of("", probe.trace.entries, *strays).tasks
+        relays = self._siblings.relays
+        events = [event for event in probe.events if event.task not in stray_tasks and event.name not in relays]
+
+        workers_by_process = {
+            worker.process: (instance.process.name, worker)
+            for instance in find_instances(self.system)
+            for worker in instance.workers
+        }
+        has_broker = any(process.name == BROKER for process in self.system.tables.process)
+        interval = self.system.tables.put.every
+        points = plan_crashes(events, workers_by_process, has_broker=has_broker, usual=self.usual, interval=interval)
+        self._used_process_names = {point.process for point in points}
+        return points
+
+
+def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
+    """Wait for a new effect outside tasks at one of some sites. Return the sites that had one."""
+    start = len(probe.operations)
+
+    def list_new_sites() -> set[str]:
+        operations = select_outside_tasks(probe.operations[start:])
+        return sites & {effect.site for effect in list_effects(operations)}
+
+    probe.wait(list_new_sites, seconds)
+    return list_new_sites()
+
+
+def judge_baseline(probe: Probe, postponed: PostponedTasks) -> CrashRow:
+    """Wait for the end of a request that was sent without a fault, and return its row."""
+    began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
+    try:
+        row = replace(_wait_for_outcome(probe, postponed), request=probe.id)
+    except Refused as exc:  # only such a row lacks an id, which makes the proof suspect a rate limit
+        row = _make_unknown_row(exc, probe)
+    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
+
+
+def _wait_for_outcome(probe: Probe, postponed: PostponedTasks) -> CrashRow:
+    """Return the row of a request without a fault. Raises Refused if it has no task and its page shows a refusal."""
+    state = wait_for_state(probe)
+    if probe.is_looping:
+        return _make_looping_row(probe)
+    if probe.is_overdue:
+        return _make_unknown_row(probe.explain_limit(), probe)
+
+    # A reminder that is due tomorrow may be the request's only task. The view's own effects can still be tried.
+    has_no_outcome = state.effects == 0 and not probe.trace.failures
+    is_only_view = probe.has_only_postponed_tasks and not postponed.can_wait_for(probe.postponed_tasks)
+    if is_only_view and not has_no_outcome:
+        return CrashRow(BASELINE, CrashOutcome.ONCE)
+
+    has_no_task = not probe.events
+    lacks_result = has_no_task or has_no_outcome
+    if lacks_result and probe.postponed_tasks:
+        why = _("su resultado puede depender de una tarea programada para después de [require] deadline")
+        return _make_unknown_row(why, probe)
+
+    row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
+    if has_no_task and probe.reply:
+        probe.reply.check_words()  # a form's error may come with the status of a success
+    if has_no_task and row.outcome is CrashOutcome.ONCE:  # such as an answer from a cache
+        return _make_unknown_row(_("la petición no publicó ninguna tarea nueva"), probe)
+    return row
+
+
+def _make_looping_row(probe: Probe) -> CrashRow:
+    """Return the undecided row of a request whose task comes back without end, as when it waits for a lock."""
+    most_frequent_task, _count = probe.trace.hops.most_common(1)[0]
+    values = {"task": clean(most_frequent_task, 200), "time": spoken(round(probe.seconds))}
+    why = _("«{task}» seguía atascada tras {time}, publicándose una y otra vez", **values)
+    if probe.trace.events(Kind.REJECTED):
+        why = _("«{task}» seguía atascada tras {time}: su mensaje vuelve a la cola una y otra vez", **values)
+    return _make_unknown_row(why, probe)
+
+
+def _make_unknown_row(why: Missed | str, probe: Probe) -> CrashRow:
+    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(why), sent_at=probe.sent_at)
+
+
+def _identify_web_server(probe: Probe, service_by_process: dict[str, str]) -> str:
+    """Return the service that is named `web`, or else the first that had an effect before the response, or ""."""
+    if WEB_PROCESS in service_by_process.values():
+        return WEB_PROCESS
+    early_operations = probe.operations[: probe.operations_before_response]
+    early_processes = {operation.process for operation in early_operations}
+    return next((name for process, name in service_by_process.items() if process in early_processes), "")
