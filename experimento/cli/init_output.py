@@ -23,6 +23,7 @@ from experimento.system.suite import make_variable_lookup
 
 
 def make_reporter() -> Reporter:
+    """Return the reporter that prints to the terminal."""
     paint = make_painter()
     return Reporter(
         _print_message,

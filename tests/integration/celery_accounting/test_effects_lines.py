@@ -1,6 +1,7 @@
 """Which lines name an effect: in installed packages, under decorators, and across threads and coroutines."""
 
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -152,11 +153,12 @@ def bench(tmp_path_factory):
 
 
 def read_label(bench, place):
-    """Return the comment of a line as its excerpt shows it, or else its code."""
+    """Return the comment of a line as an unmasked excerpt shows it, or else its code."""
     if not place:
         return ""
     system = SimpleNamespace(journals=[bench.journal], folder=bench.folder, secrets=())
-    (excerpt,) = read_excerpts(system, [place])
+    with patch("celery_proof.diagnosis.source.mask_source", lambda source, _secrets: source.split("\n")):
+        (excerpt,) = read_excerpts(system, [place])
     number = int(place.rpartition(":")[2])
     return excerpt.lines[number - excerpt.first_line].rpartition("#")[2].strip()
 
