@@ -135,7 +135,11 @@ class Cause:
     def describe(self) -> str:
         """Return the cause in the current language, such as `unexpected status code (HTTP 500)`."""
         text = _(JOB_TEXTS.get(self.variant, self.code.text))
-        text = f"{text} ({self.detail})" if self.detail else text
+        detail = self.detail
+        network_code, _space, rest = detail.partition(" ")
+        if self.code is Code.BROKER and network_code in list(Code):  # as in `refused maxclients`
+            detail = _(Code(network_code).text) + (rest and f": {rest}")
+        text = f"{text} ({detail})" if detail else text
         if self.share is None:
             return text
         return _("{cause}; fallaron {failed} de las últimas {checks} consultas", cause=text, **self.share._asdict())

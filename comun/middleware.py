@@ -37,6 +37,7 @@ ACCEPTED = Hop.REQUESTED.message()
 CHECKS = "/status"  # always answered in Spanish
 MAX_WAITERS = 16  # requests per process that may wait for a result; each occupies a thread
 TAKES_LANGUAGE = re.compile(r"/(docs|badge/.*|runs/.*)?")  # the paths that accept a `lang` query parameter
+_ADDED_TO_LINKS = re.compile(r"utm_\w+|\w*clid|mc_[ce]id|igshid|[_v]")  # by mail and chat programs, or to avoid a cache
 CACHED_PREFIXES = ("/static/", "/badge/")  # cacheable, except for error responses
 REPORTS = "/runs/"  # reports set their own Content-Security-Policy
 UNTRANSLATED_PREFIXES = ("/static/", "/metrics", REPORTS)  # independent of the language, except for error responses
@@ -236,7 +237,7 @@ def allow_parameters(*known: str) -> None:
 
 def refuse_unknown_parameters(query: Query, *known: str) -> None:
     """Raise BadRequest if the query has a parameter that is not in `known`."""
-    if unknown := set(query) - set(known):
+    if unknown := {name for name in query if name not in known and not _ADDED_TO_LINKS.fullmatch(name)}:
         raise BadRequest(_("Parámetro desconocido: {names}.", names=", ".join(sorted(unknown))))
 
 

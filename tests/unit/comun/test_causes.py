@@ -98,3 +98,8 @@ def test_a_reading_survives_every_hop_and_the_store(reading, cause):
 def test_a_malformed_reading_is_refused(tail):
     with pytest.raises(MalformedMessage):
         decode([[new_id(EARLIEST, 1), 1, EARLIEST, EARLIEST, *tail]], 3)
+
+
+def test_the_network_error_of_a_broker_is_translated():
+    cause = Cause(Code.BROKER, "refused maxclients")
+    assert cause.describe() == "no se puede usar el broker de la aplicación (conexión rechazada: maxclients)"

@@ -154,6 +154,10 @@ def test_a_malformed_id_is_a_bad_request(fakes: Fakes, text: str) -> None:
     assert "no es un id" in assert_problem(fakes.client.get(f"/status/{text}"), 400)["detail"]
 
 
+def test_what_other_programs_add_to_a_link_is_ignored(fakes: Fakes) -> None:
+    assert fakes.client.get("/status?utm_source=x&fbclid=1&v=2").status_code == 200
+
+
 def test_who_waits_gets_the_result(fakes: Fakes) -> None:
     fakes.ended[ID] = Check(ID, Status.AVAILABLE, TRAIL)
     fakes.ends_after = 3
