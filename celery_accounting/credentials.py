@@ -52,6 +52,7 @@ _PROGRAM = re.compile("|".join(f"({program})" for program in _PASSWORD_OPTIONS))
 _PASSWORD_PREFIXES = tuple(_PASSWORD_OPTIONS.values())
 _WORD_IN_TEXT = re.compile(r"""(?:[^\s'"\\;&|]|\\.|'[^'\n]*'|"(?:[^"\\\n]|\\.)*")+|[;&|\n]""")
 _PROGRAM_IN_TEXT = re.compile(rf"(?<![\w-])(?:{'|'.join(_PASSWORD_OPTIONS)}) (?:\\\n|.)*")
+_LOGIN = re.compile(r"(?P<user>[\w.@-]+):(?!//|\d+\Z|(?P=user)\Z)(?P<password>.+)")  # unlike `docker run -u 1000:1000`
 _SEPARATOR = re.compile(r"[;&|\n]+")
 
 _OPTION = re.compile(r"-[a-zA-Z]|--[a-z][a-z-]*(?:=.*)?")
@@ -164,6 +165,8 @@ def find_command_secrets(words: Sequence[str]) -> list[ArgumentSecret]:
     for position, (previous, word) in enumerate(zip(["", *words], words)):
         if _NAMED_OPTION.fullmatch(previous) and not _OPTION.fullmatch(word) and _is_secret_argument(previous, word):
             secrets.append(ArgumentSecret(position, 0, len(word)))
+        if previous in ("-u", "--user") and (login := _LOGIN.fullmatch(word)):
+            secrets.append(ArgumentSecret(position, *login.span("password")))
         secrets += [ArgumentSecret(position, *span) for span in _find_in_word(word)]
     return [secret for secret in secrets if not _NO_LITERAL.fullmatch(words[secret.position], secret.start, secret.end)]
 

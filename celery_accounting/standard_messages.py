@@ -127,6 +127,9 @@ no such table: [\w.]+
 (?:function|FUNCTION)(?= \S+ does not exist)
 CONSTRAINT `[\w.]+` failed
 Incorrect [a-z]+ value(?=: )
+\d+ validation errors? for \w+
+(?<=\n)[a-z_][\w.]*\n  (?:Field required|Input should be a valid [a-z]+)
+(?<=\[)type=[a-z_]+(?=, input_value=)
 """
 
 

@@ -56,6 +56,10 @@ _COMMON_URL_WORDS = frozenset(  # their plurals count too
     telemetry""".split()  # noqa: SIM905 - a long list
 )
 _URL_PATH = re.compile(r"""(?:https?://[^/\s]+|[}"'])(/[\w./-]+)""")  # also as in `f"{HOST}/v1/debits"`
+# `HOOK_TOKEN = "…"`, or the default of `os.getenv("HOOK_TOKEN", "…")`.
+_NAMED_SECRET = re.compile(
+    r"""(?P<name>(?i:token|password|secret) *=|(?:TOKEN|PASSWORD|SECRET)["'],) *["'][\w.-]+["']"""
+)
 _IP_ADDRESS = re.compile(r"[\d.]+(?::\d+)?|.*:.*:.*")
 
 
@@ -245,7 +249,7 @@ def _is_from_code(part: str, files: tuple[str, ...], route: str) -> bool:
 @lru_cache(maxsize=256)
 def _read_words(file: str) -> frozenset[str]:
     try:
-        return _split_words(Path(file).read_text("utf-8", errors="replace"))
+        return _split_words(_NAMED_SECRET.sub(r"\g<name>", Path(file).read_text("utf-8", errors="replace")))
     except OSError:
         return frozenset()
 

@@ -12,8 +12,9 @@ import psutil
 
 from comun import files
 from comun.i18n.language import _
+from comun.secrets import mask
 from comun.text import clean
-from experimento.output.command_masking import mask_output
+from experimento.output.error_masking import mask_output
 from experimento.processes.instance import Instance
 from experimento.processes.local import LocalInstance
 from experimento.system.commands import list_output_files
@@ -55,10 +56,10 @@ class StartOutput:
         size = self.stream.seek(0, os.SEEK_END)
         self.stream.seek(max(0, size - _TAIL))
         outputs = [*map(self._read_addition, self._old_endings), self.stream.read()]
-        text = mask_output(b"\n".join(outputs).decode(errors="replace"), self._command, self._folder)
+        text = mask(b"\n".join(outputs).decode(errors="replace"))
         text = _SYNTAX_ERROR.sub(r"\g<0> (\1:\2)", text)  # its message does not say where it is
         lines = _EXCEPTION.findall(text) or _ERROR_LINE.findall(text) or text.strip().splitlines()
-        return clean(lines[-1], _MAX_ERROR) if lines else ""
+        return clean(mask_output(lines[-1], self._command, self._folder), _MAX_ERROR) if lines else ""
 
     def describe(self) -> str:
         """Quote the error and name the logs, or else say how to see the error."""

@@ -10,8 +10,6 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from celery_accounting.masking import list_secrets
-from comun.config.settings import get_user_environment
 from comun.secrets import MASK, is_secret, mask
 
 _TOKEN = re.compile(
@@ -33,7 +31,8 @@ _WITH_DEFAULT = re.compile(r"\$\{(\w+):-([^}]*)\}")
 _SHELL_VARIABLE = re.compile(r"\$[A-Z_]+|\$[!?$]|%[A-Z_]+%")
 _PROGRAM = re.compile(r"[A-Za-z./~][\w./\\:+-]*|[\[:]")
 _SERVICE = re.compile(r"[A-Za-z0-9][\w.*@%/=,:-]{0,80}")
-_FILE = re.compile(r"[\w./\\:~-]*\.(?:py|sh|js|ps1|bat|cmd|exe|jar|pid|log|txt|sock|sql|db|ya?ml|json|toml|conf)")
+_LIKE_A_PASSWORD = re.compile(r":.*@|[A-Z][a-z]+\d\d")  # `ana:comino@db`, `Mostaza2024`
+FILE_NAME = re.compile(r"[\w./\\:~-]*\.(?:py|sh|js|ps1|bat|cmd|exe|jar|pid|log|txt|sock|sql|db|ya?ml|json|toml|conf)")
 _SMALL_QUANTITY = re.compile(r"\d{1,2}(?:\.\d)?|\d{1,3}(?:ms|s|m|%)")  # too short for a PIN
 _ADDRESS = re.compile(
     r"((?:https?|rediss?|amqps?)://|(?=localhost:|127\.0\.0\.1:))(?:(.*)@)?"
@@ -51,7 +50,11 @@ _SHELLS = _words("sh bash zsh su ssh cmd powershell pwsh pkill pgrep")  # they t
 _STOPPERS = _words("pkill killall taskkill service stop-service start-service restart-service stop-process")
 _MANAGERS = _words("docker docker-compose podman kubectl oc systemctl supervisorctl launchctl pm2 brew") | _STOPPERS
 _VERBS = _words("stop start restart kill pause unpause suspend resume crash")  # a service follows, with any program
-_MANAGER_VERBS = _VERBS | _STOPPERS | _words("up down rm delete scale drain cordon uncordon connect disconnect logs")
+_MANAGER_VERBS = (
+    _VERBS | _STOPPERS | _words("up down rm delete scale drain cordon uncordon connect disconnect logs update taint")
+)
+_FAULT_TOOLS = _words("tc ip iptables ip6tables nft ufw fuser lsof stress stress-ng toxiproxy-cli pumba")  # no login
+_EXEC_OPTIONS = _words("-e --env --env-file -u --user -w --workdir -n --namespace -c --container")  # they take a value
 _LOGIN_OPTIONS = _words("-p -u -e --user --username")  # of the managers
 _SERVER_OPTIONS = {  # they name a module, a queue, an address or a namespace
     "python": _words("-m"),
@@ -62,8 +65,9 @@ _SERVER_OPTIONS = {  # they name a module, a queue, an address or a namespace
     "kubectl": _words("--namespace -n"),
 }
 _VOCABULARY = (
-    _PREFIXES | _SHELLS | _MANAGERS | _MANAGER_VERBS | _SERVER_OPTIONS.keys()
-    | _words("redis-cli psql curl iptables tc sleep cat compose container network rollout services worker beat run")
+    _PREFIXES | _SHELLS | _MANAGERS | _MANAGER_VERBS | _FAULT_TOOLS | _SERVER_OPTIONS.keys()
+    | _words("echo printf exit true false test touch mv cp apply patch stop_app start_app flushall flushdb")
+    | _words("redis-cli psql curl sleep cat compose container network rollout services worker beat run")
     | _words("status health ping check verify repair corrupt fail break recover reload enable disable shutdown nosave")
     | _words("get post put drop reject input output tcp cont term sigkill sigterm sigstop sigcont fi done } ]")
     | _words("-kill -stop -cont -term -name -id -force -command /dev/null")
@@ -81,11 +85,11 @@ def mask_command(
     return "".join(part if _REFERENCE.fullmatch(part) else mask(part, secrets) for part in parts)
 
 
-def mask_output(output: str, command: str, folder: Path | None) -> str:
-    """Mask what a command printed. It may repeat its arguments, or a secret among the variables that it inherits."""
+def split_command_words(command: str, folder: Path | None) -> tuple[str, list[str]]:
+    """Return the words of a command that its output may show, as one text, and those that it must not."""
     masker = _Masker(folder)
-    masker.mask_command(command)
-    return mask(output, [*masker.hidden, *list_secrets(get_user_environment())])
+    shown = masker.mask_command(command)
+    return " ".join([shown, *masker.printed]), masker.hidden
 
 
 @dataclass(slots=True)
@@ -94,7 +98,8 @@ class _Masker:
 
     folder: Path | None
     names: Collection[str] = ()
-    hidden: list[str] = field(default_factory=list)  # apart from what the command is meant to print
+    hidden: list[str] = field(default_factory=list)
+    printed: list[str] = field(default_factory=list)  # masked too, but the command is meant to print them
 
     def mask_command(self, command: str) -> str:
         pieces = []
@@ -106,6 +111,7 @@ class _Masker:
                 known_count = len(self.hidden)
                 pieces.append(self._mask_word(text, before))
                 if before[:1] in (["echo"], ["printf"]) and not re.match(r"[^;&\n]*\|[^|]", command[token.end() :]):
+                    self.printed += self.hidden[known_count:]
                     del self.hidden[known_count:]
                 before.append(text)
                 continue
@@ -118,6 +124,7 @@ class _Masker:
         return "".join(pieces)
 
     def _mask_word(self, word: str, before: Sequence[str]) -> str:
+        before = _drop_outer_command(before)
         is_first = all(earlier in _PREFIXES or _ASSIGNMENT.match(earlier) for earlier in before)
         if (is_first or before[-1] in ("-e", "--env")) and (assignment := _ASSIGNMENT.fullmatch(word)):
             return assignment[1] + self._mask_value(assignment[2], [assignment[1]])
@@ -160,7 +167,7 @@ class _Masker:
         return not word or word.lower() in _VOCABULARY or word in self.names or bool(_SMALL_QUANTITY.fullmatch(word))
 
     def _is_harmless(self, word: str) -> bool:
-        if self._is_word_known(word) or _FILE.fullmatch(_VARIABLE.sub("", word)):
+        if self._is_word_known(word) or FILE_NAME.fullmatch(_VARIABLE.sub("", word)):
             return True
         return self.folder is not None and os.path.exists(self.folder / word)  # noqa: PTH110 it never raises
 
@@ -174,17 +181,31 @@ def _list_programs(words: Sequence[str]) -> list[str]:
     return [re.split(r"[/\\]", word.lower())[-1].removesuffix(".exe") for word in words]
 
 
+def _drop_outer_command(words: Sequence[str]) -> Sequence[str]:
+    """Return the words of the command that runs in a container: `pkill` of `docker exec -it db pkill`."""
+    if "exec" not in words or _MANAGERS.isdisjoint(_list_programs(words[: words.index("exec")])):
+        return words
+    if "--" in words:
+        return words[words.index("--") + 1 :]
+    for position in range(words.index("exec") + 1, len(words)):
+        is_container = not words[position].startswith("-") and words[position - 1] not in _EXEC_OPTIONS
+        if is_container:
+            return words[position + 1 :]
+    return words
+
+
 def _is_service(word: str, before: Sequence[str]) -> bool:
     """Return whether a word names what a command acts on, as `api` does in `docker stop -t 0 api`."""
-    if not (before and _SERVICE.fullmatch(word)):
+    if not (before and _SERVICE.fullmatch(word)) or _LIKE_A_PASSWORD.search(word):
         return False
     previous = before[-1]
     programs = _list_programs(before)
     if previous in (*_VERBS, "cd") or any(previous in _SERVER_OPTIONS.get(program, ()) for program in programs):
         return True
+    program = next((program for program in programs if program not in _PREFIXES), "")
+    if program in _FAULT_TOOLS:
+        return True
     if _MANAGERS.isdisjoint(programs) or previous in _LOGIN_OPTIONS:
         return False
     verb = next((program for program in programs if program in _MANAGER_VERBS or program in ("exec", "run")), "")
-    if verb == "exec":  # one container, and then its own command
-        return all(map(_OPTION.fullmatch, before[programs.index(verb) + 1 :]))
-    return verb in _MANAGER_VERBS
+    return verb in _MANAGER_VERBS or verb == "exec"

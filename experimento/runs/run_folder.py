@@ -9,6 +9,7 @@ from typing import Any, get_args
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import DEADLINE, Status
+from experimento.output.error_masking import mask_stored_output
 from experimento.runs import detection, events, records, trails
 from experimento.runs.detection import Injection, MonitorIncident, Observations, Sign
 from experimento.runs.events import Event
@@ -119,7 +120,11 @@ def read_run(path: Path) -> Run:
         plan = {**plan, "evidence": not is_merged, "warnings": [*plan.get("warnings", ()), warning]}
     if step := round(plan.get("clock_step", 0) * 1e6):
         run_trails = _remove_clock_steps(run_trails, requests, step)
-    observed = events.read_events(folder), detection.read_observations(folder), detection.read_incidents(folder)
+    observations = detection.read_observations(folder)
+    if not any("digest" in entry for entry in plan.get("experiment_file", ())):  # it is older, or has no command
+        observations = mask_stored_output(observations)
+        reconciliation = mask_stored_output(reconciliation)
+    observed = events.read_events(folder), observations, detection.read_incidents(folder)
     injection = records.read_model(folder / detection.INJECTION, Injection)
     fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
     ends = trails.read_end_bounds(folder) if run_trails and plan.get("timed_by_witness") else {}

@@ -12,6 +12,7 @@ from typing import Any
 
 from comun.i18n import figures
 from comun.i18n.language import AMOUNT, N_, Message, _, joined, ngettext
+from experimento.output.error_masking import mask_output
 from experimento.runs.legacy_messages import translate_stored
 
 CODES = Path(__file__).with_name("message_codes.toml")
@@ -67,6 +68,8 @@ def _render(code: str, args: Any) -> str:
             raise ValueError(code)
         return _FIGURES[code](**args)
     source = load_sources()[code]
+    if source in _STORED_ONLY:
+        args = {**args, "why": mask_output(args["why"])}
     values = {
         name: _translate_cause(value) if name in _CAUSES else value for name, value in args.items() if name != AMOUNT
     }

@@ -16,7 +16,7 @@ from comun.inputs.text_reader import LIST_LIMIT, MIB, TooLarge
 from comun.reasons import describe_error
 from comun.shell import end_command, start_command
 from comun.text import clean
-from experimento.output.command_masking import mask_output
+from experimento.output.error_masking import mask_output
 from experimento.sources import Clock, Reading
 from experimento.sources.lines import LineSplitter, strip_colours
 from experimento.sources.polling import Listing

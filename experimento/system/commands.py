@@ -18,7 +18,7 @@ from comun.reasons import reason
 from comun.secrets import mask
 from comun.shell import running_command
 from comun.text import SHOWN, clean
-from experimento.output.command_masking import mask_output
+from experimento.output.error_masking import mask_output
 from experimento.supervision import windows
 from experimento.system.file import shell
 

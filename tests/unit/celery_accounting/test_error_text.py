@@ -5,9 +5,11 @@ import subprocess
 import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
+import pydantic
 import pytest
 import requests
 
+from celery_accounting.effects.targets import generalise_key
 from celery_accounting.error_text import describe_exception
 from celery_accounting.standard_messages import mask_stored_error
 from tests.support.planted_secrets import EXCEPTIONS, Planter
@@ -153,3 +155,17 @@ def test_a_failed_command_keeps_its_exit_status():
 def test_a_stored_error_keeps_only_its_standard_message(text):
     masked = text.replace("§", "***")
     assert mask_stored_error(text.replace("§", "card 4111 of trompeta")) == mask_stored_error(masked) == masked
+
+
+def test_a_validation_error_keeps_its_fields_and_their_faults():
+    order = pydantic.create_model("Order", amount=int, card=int)
+    recorded = record(order.model_validate, {"card": "canary"})
+    assert recorded.startswith("ValidationError: 2 validation errors for Order\namount\n  Field required [type=missing")
+    assert "card\n  Input should be a valid integer" in recorded
+    assert "canary" not in recorded
+
+
+def test_a_secret_of_the_code_is_not_part_of_an_effects_name(tmp_path):
+    source = tmp_path / "tasks.py"
+    source.write_text('URL = "/notify/" + os.getenv("HOOK_TOKEN", "correct-horse")\nAPI_SECRET = "salvia"\n')
+    assert generalise_key("notify:correct-horse:salvia", (str(source),)) == "notify:*:*"

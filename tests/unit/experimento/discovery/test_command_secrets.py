@@ -31,6 +31,7 @@ SIMPLE_COMMANDS = (
     "seed --password SECRET --rows 1",
     "seed --api-key=SECRET --webhook https://chat/ENCODED",
     "curl -u ENCODED: http://web",
+    "seed -u ana:SECRET",
     "seed exec -e DBPASS=SECRET db mysql -h mongo -uroot -pSECRET shop",
     "curl http://web/login -sSu ana:SECRET",
     "curl --user=ana:SECRET -H 'X-Token: 'SECRET",

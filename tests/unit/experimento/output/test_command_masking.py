@@ -5,7 +5,8 @@ import shlex
 
 import pytest
 
-from experimento.output.command_masking import mask_command, mask_output
+from experimento.output.command_masking import mask_command
+from experimento.output.error_masking import mask_output, mask_stored_output
 
 # PW is the secret.
 WITH_SECRET = [
@@ -17,6 +18,8 @@ WITH_SECRET = [
     "docker run -e SEED=PW --rm -p PW",
     "docker exec db mysql -pPW",
     "docker exec db ./seed PW",
+    "docker exec -e SEED=PW -u PW db ./seed stop api PW",
+    "kubectl exec api-0 -- ./seed PW",
     "docker login -u PW -p PW",
     "kubectl --token PW delete pod api-0",
     "kubectl create secret generic PW --from-literal=PW",
@@ -65,6 +68,15 @@ IN_A_WORD = [
         "./scripts/chaos.sh pause orders >> chaos.log 2>&1",
         "kill -9 $(cat worker.pid)",
         "pkill -f 'celery -A shop worker'",
+        "sudo tc qdisc add dev eth0 root netem delay 200ms loss 10%",
+        "iptables -A INPUT -p tcp --dport 5432 -j DROP",
+        "fuser -k 8000/tcp",
+        "toxiproxy-cli toxic add -t latency -a latency=500 payments",
+        "kubectl apply -f netpol.yaml",
+        "kubectl exec -n shop api-0 -- kill -9 1",
+        "docker update --cpus 0.1 shop-api",
+        "docker exec -it db pkill -9 postgres",
+        "docker compose exec rabbit rabbitmqctl stop_app",
         "taskkill /F /IM node.exe",
         "Stop-Service -Name Spooler",
         "curl -X POST http://localhost:8000/fail",
@@ -83,6 +95,8 @@ def test_an_ordinary_command_stays_whole(command):
         ("echo 'hunter2' | sudo -S systemctl stop api", "echo *** | sudo -S systemctl stop api"),
         ("./ctl stop api --token=abc", "./ctl stop api --token=***"),
         ("./ctl stop ${DB_PASSWORD:-api}", "./ctl stop ${DB_PASSWORD:-***}"),
+        ("./chaos.sh stop ana:comino@db1", "./chaos.sh stop ***"),
+        ("./chaos.sh stop Mostaza2024", "./chaos.sh stop ***"),
         ("./unlock 7713", "./unlock ***"),
     ],
 )
@@ -107,7 +121,35 @@ def test_a_known_secret_is_masked_even_in_the_place_of_a_service():
     assert mask_command("./ctl stop trompeta", secrets=["trompeta"]) == "./ctl stop ***"
 
 
-def test_the_output_loses_the_arguments_that_it_repeats_and_keeps_its_cause():
-    output = "seed: cannot log in as 'trompeta': Connection refused"
-    assert mask_output(output, "./seed trompeta", None) == output.replace("trompeta", "***")
-    assert mask_output("no replica is left", "echo 'no replica is left' >&2; exit 1", None) == "no replica is left"
+@pytest.mark.parametrize(
+    ("output", "shown"),
+    [
+        ("cannot log in as 'trompeta': Connection refused", "cannot log in as '***': Connection refused"),
+        ("login failed for TROMPETA; config has pepino", "login failed for ***; config has ***"),
+        ("ConnectionError: login ana/oregano refused", "ConnectionError: login *** refused"),
+        ("invalid password mi clave 4821 verde", "invalid password ***"),
+        ("Error response from daemon: No such container: replica-1", None),
+        ("Failed to stop replica-1: Interactive authentication required.", None),
+        ("curl: (7) Failed to connect to localhost port 8000 after 0 ms", None),
+        ("tail: cannot open 'monitor.log' for reading: No such file or directory", None),
+        ("ModuleNotFoundError: No module named 'reqests'", None),
+        ("KeyError: 'DATABASE_URL'", None),
+    ],
+)
+def test_an_output_keeps_its_cause_and_no_unknown_word(output, shown):
+    assert mask_output(output, "./seed trompeta && docker stop replica-1; tail monitor.log; curl -f") == (
+        shown or output
+    )
+
+
+def test_an_output_keeps_the_sentences_that_the_command_or_its_script_wrote(tmp_path):
+    script = 'PW="mi azafran"\necho girasol violeta | sudo -S true\necho "the bank rejects $PW" >&2\n'
+    (tmp_path / "break.sh").write_text(script)
+    assert mask_output("the bank rejects mi azafran girasol", "sh break.sh", tmp_path) == "the bank rejects ***"
+    assert mask_output("no replica remains", "echo 'no replica remains' >&2; exit 1") == "no replica remains"
+
+
+def test_the_output_that_an_earlier_release_stored_is_masked():
+    assert (
+        mask_stored_output("“mon” exited with code 2: config has pepino") == "“mon” exited with code 2: config has ***"
+    )
