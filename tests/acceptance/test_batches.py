@@ -110,7 +110,7 @@ TICKS = {  # each with its parts, its exit code, and a text of its report
         Exit.MET,
         "No high finding",
     ),
-    "keeps_its_claim": (IN_EACH_TURN | {"claim": CLAIM}, Exit.NOT_MET, '| if not sql("UPDATE jobs SET owner'),
+    "keeps_its_claim": (IN_EACH_TURN | {"claim": CLAIM}, Exit.NOT_MET, '| if not sql("***", job, n=os.urandom'),
     "releases_its_claim": (
         IN_EACH_TURN | {"claim": CLAIM, "handler": """sql("UPDATE jobs SET owner = '' WHERE id = :job", job); raise"""},
         Exit.MET,

@@ -5,6 +5,7 @@ import re
 import subprocess
 import sys
 from contextlib import suppress
+from unittest.mock import ANY
 
 import psutil
 import pytest
@@ -65,7 +66,7 @@ def test_the_tutorials_recipe_kills_and_restarts_a_server_under_a_reloader(tmp_p
     assert is_up(payments)
     (plan,) = (json.loads(path.read_text()) for path in tmp_path.rglob("crash/2*/run.json"))
     assert plan["fault"] == {"name": "crash", "action": "command", "arguments": {}, "lasts": 2, "is_repeated": True}
-    assert {"key": "fault.inject", "item": "crash", "value": KILL} in plan["experiment_file"]
+    assert {"key": "fault.inject", "item": "crash", "value": KILL, "digest": ANY} in plan["experiment_file"]
     assert "payments.py" in plan["system_files"]["digests"]
 
 
