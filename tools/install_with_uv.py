@@ -34,7 +34,7 @@ UV_VARIABLES = {
 UV_DEFAULTS = {
     "UV_HTTP_RETRIES": "0",
     "UV_HTTP_TIMEOUT": TIMEOUT,
-    "UV_INDEX_STRATEGY": "unsafe-first-match",  # like pip, search every index; the hashes make that safe
+    "UV_INDEX_STRATEGY": "unsafe-best-match",  # like pip, search every index; the hashes make that safe
 }
 
 
