@@ -1,5 +1,5 @@
 # One image for the whole suite or a single role; compose.yaml starts a container per role.
-ARG BASE=python:3.13-slim
+ARG BASE=python:3.14-slim
 FROM ${BASE} AS packages
 WORKDIR /app
 COPY requirements.txt .

@@ -20,7 +20,7 @@ PYTEST = $(BIN)/python -m pytest $(PARALLEL) $(SELECTION) -rfEs $(TESTS)
 SPLIT = $(if $(filter-out 0,$(ALL))$(findstring .py,$(TESTS)),,--dist each --split-files)
 QUICK = (smoke or not extended)
 COMPILE = $(BIN)/uv pip compile --quiet --universal --custom-compile-command 'make lock' $(UPGRADE)
-LOCK = $(COMPILE) --python-version 3.11 --generate-hashes --annotation-style line --emit-build-options
+LOCK = $(COMPILE) --python-version 3.14 --generate-hashes --annotation-style line --emit-build-options
 
 # Message language, chosen as in comun/i18n/language.py. Usage: $(call say,en español,in English); $(,) is a comma.
 , := ,
@@ -111,7 +111,7 @@ lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con 
 	cp requirements.txt requirements.lock
 	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
-		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.11;; esac; \
+		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.14;; esac; \
 		$(COMPILE) --python-version $$oldest --no-annotate --only-binary gevent,greenlet \
 			--group tests/locks/pyproject.toml:$$name -o tests/locks/$$name.txt || exit; done
 
@@ -130,7 +130,7 @@ define install
 	$(1) --uv="$(UV)" $(if $(PYTHON_ARGUMENT),--refuse-other-venv) --python $(PYTHON); }; \
 	try $(or $(PYTHON),python3); try $(BIN)/python; \
 	IFS=:; for folder in $$PATH; do for program in "$$folder"/python3 "$$folder"/python3.?? "$$folder"/python; do try "$$program"; done; done; \
-	echo "$(call say,Hace falta Python 3.11 a 3.15$(,) y no hay ninguno en PATH.,Python 3.11 to 3.15 is needed$(,) and there is none on PATH.)" >&2; exit 1
+	echo "$(call say,Hace falta Python 3.14 o 3.15$(,) y no hay ninguno en PATH.,Python 3.14 or 3.15 is needed$(,) and there is none on PATH.)" >&2; exit 1
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.

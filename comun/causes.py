@@ -3,9 +3,7 @@
 from dataclasses import dataclass, field
 from enum import IntEnum, StrEnum
 from functools import lru_cache
-from typing import Annotated, NamedTuple, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Annotated, NamedTuple, NotRequired, TypedDict
 
 from comun.i18n.language import N_, _
 from comun.json_types import Count, Keywords

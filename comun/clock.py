@@ -1,7 +1,5 @@
 """A strictly increasing wall clock, in UTC microseconds."""
 
-import ctypes
-import sys
 import threading
 import time
 
@@ -10,15 +8,10 @@ from comun.errors import WrongClock
 from comun.i18n.language import N_
 
 SET_BACK = 1_000_000  # microseconds; a larger backward jump counts as a clock reset and is followed
-_WINDOWS_EPOCH = 11_644_473_600_000_000  # microseconds from 1601 to 1970
 
 
 def read_wall_clock() -> int:
-    """Return microseconds since the epoch. Before Python 3.13, `time.time` on Windows ticks only every 15.6 ms."""
-    if sys.platform == "win32" and sys.version_info < (3, 13) and hasattr(ctypes, "windll"):
-        tenths_of_microseconds = ctypes.c_uint64()
-        ctypes.windll.kernel32.GetSystemTimePreciseAsFileTime(ctypes.byref(tenths_of_microseconds))
-        return tenths_of_microseconds.value // 10 - _WINDOWS_EPOCH
+    """Return microseconds since the epoch."""
     return time.time_ns() // 1000
 
 

@@ -86,7 +86,7 @@ def find_program(program: str, folder: Path, search_path: str | None) -> str | N
 
 
 def _find_windows_program(program: str, folder: Path, search_path: str) -> str | None:
-    """`shutil.which` also finds what cannot start, such as `notify.js`. Before 3.12, it adds no suffix to a path."""
+    """`shutil.which` also finds what cannot start, such as `notify.js`."""
     has_suffix = program.lower().endswith(_PROGRAM_SUFFIXES)
     names = [program] if has_suffix else [program + suffix for suffix in _PROGRAM_SUFFIXES]
     is_bare_name = Path(program).name == program

@@ -120,7 +120,7 @@ def _should_keep_venv(python: Python, uv: str) -> bool:
 def _require_python(command: Sequence[str]) -> Python:
     python = inspect_python(*command)
     if not python:
-        raise InstallationError(_("Hace falta Python 3.11 a 3.15, y {name} no está.", name=" ".join(command)))
+        raise InstallationError(_("Hace falta Python 3.14 o 3.15, y {name} no está.", name=" ".join(command)))
     return python
 
 
@@ -226,7 +226,7 @@ def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> N
     print(_("Compilando {package}; puede tardar varios minutos…", package=package), flush=True)
     if not _run(*pip):
         remedy = _(
-            "Tampoco se pudo compilar. Hay wheels para CPython 3.11 a 3.14 (64 bits, con GIL) en macOS, en Linux "
+            "Tampoco se pudo compilar. Hay wheels para CPython 3.14 (64 bits, con GIL) en macOS, en Linux "
             "con glibc y en Windows x64. También puede usar: docker compose up"
         )
         raise MissingWheel(f"{problem} {remedy}")

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from comun.i18n.language import _
 
 # As `requires-python` in pyproject.toml.
-OLDEST = (3, 11)
+OLDEST = (3, 14)
 NEWEST = (3, 15)
 TIMEOUT = 30  # seconds for a program to answer
 
@@ -92,11 +92,11 @@ def find_pythons() -> Iterator[Python]:
 def explain_unsupported(python: Python) -> str | None:
     """Return why the locked packages cannot work on a Python, if that is known without asking the package index."""
     if not OLDEST <= python.series <= NEWEST:
-        return _("Hace falta Python 3.11 a 3.15, y {path} es la {version}.", path=python.path, version=python.version)
+        return _("Hace falta Python 3.14 o 3.15, y {path} es la {version}.", path=python.path, version=python.version)
     has_old_glibc = bool(python.glibc) and _parse_series(python.glibc) < (2, 39)
     if python.series == (3, 15) and has_old_glibc:
         return _(
-            "Con {python}, orjson necesita glibc 2.39, y este sistema tiene la {glibc}. Use Python 3.11 a 3.14.",
+            "Con {python}, orjson necesita glibc 2.39, y este sistema tiene la {glibc}. Use Python 3.14.",
             python=python,
             glibc=python.glibc,
         )

@@ -11,8 +11,6 @@ The proof has already judged and rated each trial. This module decides which res
 - A *finding* has all the harms and verdicts that one change would end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace

@@ -2,7 +2,6 @@
 
 import ipaddress
 import ssl
-import sys
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
@@ -85,14 +84,11 @@ def read_chain_expiry(session: ssl.SSLObject) -> float:
 
     A certificate that the server sent but the verification did not use is no part of that chain.
     """
-    if sys.version_info >= (3, 13):
-        _leaf, *authorities = session.get_verified_chain()
-        store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the standard library's only public decoder
-        if authorities:
-            store.load_verify_locations(cadata=b"".join(authorities))
-        certificates = [session.getpeercert() or {}, *store.get_ca_certs()]
-    else:  # the method was private
-        certificates = [entry.get_info() for entry in session._sslobj.get_verified_chain()]  # type: ignore[attr-defined]
+    _leaf, *authorities = session.get_verified_chain()
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # the standard library's only public decoder
+    if authorities:
+        store.load_verify_locations(cadata=b"".join(authorities))
+    certificates = [session.getpeercert() or {}, *store.get_ca_certs()]
     return min(ssl.cert_time_to_seconds(str(certificate["notAfter"])) for certificate in certificates)
 
 

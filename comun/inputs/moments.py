@@ -58,7 +58,7 @@ def parse_moment(value: object) -> Moment:
 
 
 def _parse_lenient_iso(text: str) -> datetime:
-    """Read `22.5` as Python 3.11 does. Python 3.15 refuses it, but a stored targets file may have it."""
+    """Read `22.5` as earlier releases did. Python refuses it now, but a stored targets file may have it."""
     with_seconds = _EARLY_FRACTION.sub(lambda match: f"{match['hour']}:{match['minute'] or '00'}:00", text)
     return datetime.fromisoformat(with_seconds)
 

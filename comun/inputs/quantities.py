@@ -49,7 +49,6 @@ _BYTES = _build_units(
 )
 _BOOLEANS = _build_units({"1 true yes y on sí si s verdadero": 1, "0 false no n off falso": 0})
 
-# `(?>…)*+`, never `(?:…)*+`: before Python 3.11.5, the latter keeps what a failed repetition consumed.
 _NUMBER = r"[-+]?(?:[0-9]|[.,](?=[0-9]))(?>[0-9.,_]| (?=[0-9]{3}(?![0-9])))*+(?:e[-+]?[0-9]{1,3})?"
 _TERM = re.compile(rf"({_NUMBER}) ?(.*)").fullmatch
 _TIME_TERM = re.compile(rf"({_NUMBER}) ?([^\W\d_]+) ?")

@@ -1,6 +1,5 @@
 """Watch a role's code for exceptions, wrong results and endless loops, and store where they are."""
 
-import gc
 import inspect
 import os
 import sys
@@ -170,14 +169,7 @@ class CodeWatch:
             self._is_stuck = False
 
     def _sample_stacks(self) -> dict[int, Stack]:
-        # Python 3.11 can deadlock if it collects garbage in `_current_frames` (python/cpython#106883).
-        was_collecting = gc.isenabled()
-        gc.disable()
-        try:
-            return {thread: self._cut_stack(frame) for thread, frame in sys._current_frames().items()}
-        finally:
-            if was_collecting:
-                gc.enable()
+        return {thread: self._cut_stack(frame) for thread, frame in sys._current_frames().items()}
 
     def _cut_stack(self, frame: FrameType | None) -> Stack:
         """Return a thread's frames from an entry point inwards; none if it is not in one."""

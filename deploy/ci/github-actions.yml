@@ -26,7 +26,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
-        with: { python-version: "3.13" }
+        with: { python-version: "3.14" }
       - name: Install the suite in its own environment
         run: |
           pip install uv

@@ -5,7 +5,7 @@
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
 # That example fails the job until you fix it as docs/tutorial-celery.md shows.
 availability:
-  image: python:3.13
+  image: python:3.14
   services:
     - name: valkey/valkey:9 # the job cannot kill it, so the experiment file must have no [[process]] named "broker"
       alias: valkey # unlike any of our variables: some runners derive VALKEY_PORT and others from it

@@ -3,9 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NotRequired
-
-from typing_extensions import TypedDict  # pydantic rejects `typing.TypedDict` before Python 3.12
+from typing import NotRequired, TypedDict
 
 from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import Figure, compare_two_runs

@@ -3,9 +3,7 @@
 The values are plain dicts. Shares range from 0 to 1. Times are microseconds unless a field says otherwise.
 """
 
-from typing import Any, Literal, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
 from experimento.runs.models import Provenance, RunPlan
 from experimento.stats.verdict import Verdict

@@ -8,9 +8,7 @@ Timestamps and durations are microseconds on the observer's clock, so the monito
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Literal, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Literal, NotRequired, TypedDict
 
 from experimento.runs import records, stored_messages
 from experimento.runs.validation import Integer, Number, Text

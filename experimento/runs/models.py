@@ -5,9 +5,7 @@ them. Timestamps are microseconds since the epoch, UTC.
 """
 
 from collections.abc import Sequence
-from typing import Literal, NotRequired
-
-from typing_extensions import TypedDict  # pydantic rejects `typing.TypedDict` before Python 3.12
+from typing import Literal, NotRequired, TypedDict
 
 from experimento.runs.validation import Integer, Number, Text, Unchecked
 

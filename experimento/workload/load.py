@@ -131,10 +131,7 @@ class GeneratorStats:
 
 
 class MonotonicClock:
-    """Epoch microseconds derived from a monotonic clock, so that a wall-clock step does not shift the schedule.
-
-    It is `perf_counter`, because `monotonic` on Windows ticks only every 15.6 ms before Python 3.13.
-    """
+    """Epoch microseconds derived from a monotonic clock, so that a wall-clock step does not shift the schedule."""
 
     def __init__(self) -> None:
         self._epoch_offset = Clock().now() - time.perf_counter_ns() // 1000

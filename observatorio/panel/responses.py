@@ -1,9 +1,7 @@
 """The types of the API's JSON bodies. mypy checks the code that builds them, and `schemas` describes them."""
 
 from collections.abc import Callable
-from typing import Annotated, Literal, NotRequired, TypeVar
-
-from typing_extensions import TypedDict  # pydantic cannot read those of `typing` before Python 3.12
+from typing import Annotated, Literal, NotRequired, TypedDict, TypeVar
 
 from comun import run_names
 from comun.causes import CauseJson

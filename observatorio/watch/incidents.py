@@ -3,9 +3,7 @@
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from statistics import fmean
-from typing import Annotated, NotRequired
-
-from typing_extensions import TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 from comun.causes import Cause, CauseJson, is_warning
 from comun.json_types import Amount, Count, Keywords

@@ -38,7 +38,7 @@ def order():
 
 @pytest.mark.parametrize(
     ("pythons", "celery"),
-    [(["3.9"], "5.2"), (["3.14", "3.13", "3.12", "3.11"], "5.7")],
+    [(["3.9"], "5.2"), (["3.15", "3.14"], "5.7")],
     ids=["oldest", "newest"],
 )
 def test_it_changes_no_package_and_accounts_for_every_request(tmp_path, pythons, celery):

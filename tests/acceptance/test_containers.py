@@ -169,8 +169,9 @@ def in_image() -> Iterator[Callable[..., list[str]]]:
 
     base = buildah("from", "scratch")
     root = buildah("mount", base)
-    packages = "--include=python3,python3-venv,ca-certificates"
+    packages = "--include=ca-certificates"
     subprocess.run(["debootstrap", "--variant=minbase", packages, "stable", root], check=True, capture_output=True)
+    shutil.copytree(sys.base_prefix, f"{root}/usr/local", symlinks=True, dirs_exist_ok=True)  # Debian's is too old
     buildah("commit", "-q", base, f"{IMAGE}-base")
     certificates = "/etc/ssl/certs/ca-certificates.crt"
     shared = [f"--volume={path}:{path}:ro" for path in (certificates, "/etc/pip.conf") if Path(path).exists()]

@@ -176,7 +176,7 @@ def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_alwa
     assert sorted((each["name"], each["version"]) for each in packages) == sorted(list_pins("requirements"))
     hashes = [each["content"] for found in packages for each in found["externalReferences"][0]["hashes"]]
     assert sorted(hashes) == sorted(re.findall(r"sha256:(\w{64})", (ROOT / "requirements.txt").read_text()))
-    assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.1"}
+    assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.2"}
 
 
 @pytest.mark.extended  # validating every URL takes seconds

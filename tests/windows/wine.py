@@ -39,7 +39,7 @@ SYSTEM = CACHE / "debian"  # Debian 12's Wine 8 cannot load pydantic_core
 DRIVE = SYSTEM / "prefix/drive_c"
 CHECKOUT = DRIVE / "users/José Muñoz/suite"
 POWERSHELL = CACHE / "powershell"  # for Linux
-PYTHON_VERSION = "3.12"
+PYTHON_VERSION = "3.14"
 TIMEOUT = int(
     os.environ.get("WINE_TIMEOUT", "300")
 )  # seconds; processes start slowly under Wine, so no test judges a time

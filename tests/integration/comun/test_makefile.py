@@ -61,7 +61,7 @@ def run(project: Path, python: str = "", uv: str | None = "", **variables: str) 
     return subprocess.run(argv, cwd=project, env=alone, capture_output=True, text=True, check=False, timeout=400)
 
 
-def fake(project, version="3.12.1", name="python3", wheels=":", compiler=":", **traits):
+def fake(project, version="3.14.1", name="python3", wheels=":", compiler=":", **traits):
     path = project / "bin" / name
     python = pythons.Python(str(path), version, "linux-x86_64", "2.36", False, True, True)._replace(**traits)
     description = json.dumps(python._asdict())
@@ -71,10 +71,10 @@ def fake(project, version="3.12.1", name="python3", wheels=":", compiler=":", **
 
 
 def test_a_python_that_is_too_old_is_named_with_its_version(project: Path) -> None:
-    python = fake(project, "3.10.12")
+    python = fake(project, "3.13.12")
     refused = run(project, python)
     assert refused.returncode
-    assert f"Hace falta Python 3.11 a 3.15, y {python} es la 3.10.12." in refused.stderr
+    assert f"Hace falta Python 3.14 o 3.15, y {python} es la 3.13.12." in refused.stderr
 
 
 def test_a_python_that_is_not_there_is_said_to_be_missing(project: Path) -> None:
@@ -86,7 +86,7 @@ def test_what_takes_long_before_the_suite_starts_is_said(project: Path) -> None:
     started = run(project, fake(project))
     assert started.returncode == 0, started.stderr
     first, second = started.stdout.splitlines()
-    assert first == f"Creando venv/ con {project}/bin/python3 (3.12.1)…"
+    assert first == f"Creando venv/ con {project}/bin/python3 (3.14.1)…"
     assert second.startswith("Instalando requirements.txt en venv/ con pip")
     assert run(project, "python3").stdout == ""  # nothing is left to do
 
@@ -105,9 +105,9 @@ def test_it_speaks_the_language_that_is_asked_for(project: Path, variables: dict
 
 
 def test_in_english_a_python_that_will_not_do_is_refused_in_english(project: Path) -> None:
-    python = fake(project, "3.10.12")
+    python = fake(project, "3.13.12")
     refused = run(project, python, LANGUAGE="en").stderr
-    assert f"Python 3.11 to 3.15 is needed, and {python} is" in refused
+    assert f"Python 3.14 or 3.15 is needed, and {python} is" in refused
     assert "y python3.99" not in run(project, "python3.99", LANGUAGE="en").stderr
 
 
@@ -124,7 +124,7 @@ def test_uv_installs_when_it_is_on_the_path_and_pip_when_uv_fails(project, exit_
 def test_a_python_without_wheels_in_the_lock_is_refused_before_anything_is_compiled(project):
     (project / "sitecustomize.py").write_text("import sys\nsys.version_info = (3, 16, 0, 'final', 0)\n")
     refused = run(project, sys.executable, PYTHONPATH=str(project))
-    assert "Hace falta Python 3.11 a 3.15" in refused.stderr
+    assert "Hace falta Python 3.14 o 3.15" in refused.stderr
     assert not (project / "venv").exists()
 
 
@@ -134,14 +134,14 @@ def test_a_python_without_wheels_in_the_lock_is_refused_before_anything_is_compi
         ({"version": "3.9.6"}, "es la 3.9.6"),
         ({"version": "3.16.0"}, "es la 3.16.0"),
         ({"version": "3.15.1"}, "orjson necesita glibc 2.39"),
-        ({"has_ensurepip": False}, "apt install python3.12-venv"),
+        ({"has_ensurepip": False}, "apt install python3.14-venv"),
         ({"wheels": NO_WHEEL}, "No hay wheel de granian"),
     ],
 )
 def test_a_python_that_cannot_serve_gives_way_to_the_newest_that_can(project, traits, reason):
     fake(project, **traits)
-    fake(project, "3.11.2", "python3.11")
-    newest = fake(project, "3.13.0", "python3.13")
+    fake(project, "3.14.2", "python3.14")
+    newest = fake(project, "3.15.0", "python3.15", glibc="2.39")
     started = run(project)
     assert started.returncode == 0
     assert reason in started.stderr
@@ -163,7 +163,7 @@ def test_a_python_from_the_environment_is_never_replaced(project):
 
 def test_a_python_argument_is_not_ignored_because_of_an_earlier_venv(project):
     run(project, fake(project))
-    assert "make clean" in run(project, fake(project, "3.13.0", "python3.13")).stderr
+    assert "make clean" in run(project, fake(project, "3.15.0", "python3.15", glibc="2.39")).stderr
     assert (project / "venv" / ".requirements").exists()
 
 
@@ -177,7 +177,7 @@ def test_a_package_is_compiled_if_no_python_has_its_wheel(project, can_compile):
 
 def test_an_unreachable_index_is_not_blamed_on_the_python(project):
     fake(project, wheels=f"echo WARNING: Retrying >&2; {NO_WHEEL}")
-    fake(project, "3.13.0", "python3.13")
+    fake(project, "3.15.0", "python3.15", glibc="2.39")
     assert "No se pudo instalar" in run(project).stderr
     assert (project / "installers").read_text().split() == ["pip"]
 
