@@ -239,7 +239,7 @@ def run() -> int:
     except click.ClickException as exc:
         exc.show()
         return Exit.USAGE
-    except (click.Abort, KeyboardInterrupt):
+    except click.Abort, KeyboardInterrupt:
         return Exit.INTERRUPTED
     except SuiteError as exc:
         click.echo(str(exc), err=True)

@@ -65,7 +65,7 @@ def running(code: str, environment: dict[str, str]) -> Iterator[subprocess.Popen
             process.terminate()
 
 
-def row(name: str, costs: "np.ndarray[tuple[int, int], np.dtype[np.float64]]", events: int = EVENTS) -> str:
+def row(name: str, costs: np.ndarray[tuple[int, int], np.dtype[np.float64]], events: int = EVENTS) -> str:
     """Format a table row. `costs` holds seconds per task: a row per round, columns without and with the journal."""
     without, accounted = costs.T
     ratios = np.log(accounted / without)

@@ -28,7 +28,7 @@ def generator(url: str, users: int, requests_per_user: int) -> Codes:
 
     codes = Codes()
 
-    def collect(new: "list[Record]") -> None:
+    def collect(new: list[Record]) -> None:
         codes.update(record.code for record in new)
 
     model = ClosedModel(users, requests_per_user, 0)

@@ -44,7 +44,7 @@ class Measured:
             self._connection.request("GET", "/status")
             answer = self._connection.getresponse()
             answer.read()
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             self._connection.close()
             return 0
         return answer.status

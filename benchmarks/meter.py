@@ -58,7 +58,7 @@ class Meter:
                     times = process.cpu_times()
                     self._used[process] = times.user + times.system
                 memory[name] = memory.get(name, 0) + _memory(process)
-            except (psutil.NoSuchProcess, psutil.ZombieProcess):
+            except psutil.NoSuchProcess, psutil.ZombieProcess:
                 continue  # it ended between being listed and being read
         self.memory = memory
         self.peak_memory = max(self.peak_memory, sum(memory.values()))

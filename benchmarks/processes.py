@@ -185,7 +185,7 @@ class Durations:
         under_way = (self.intended <= moment) & (self.ended > moment)
         return min(moment, int(self.intended[under_way].min(initial=moment)))
 
-    def until(self, moment: int) -> "Durations":
+    def until(self, moment: int) -> Durations:
         """Return the run as if stopped at `moment`; requests already started still finish."""
         made = self.intended <= moment
         return Durations(self.intended[made], self.ended[made], self.served[made])

@@ -68,7 +68,7 @@ class Rates:
         return max(0.0, 1 - self.met - self.not_met)
 
     @classmethod
-    def of(cls, verdicts: Iterable[Verdict], used: float = 1.0) -> "Rates":
+    def of(cls, verdicts: Iterable[Verdict], used: float = 1.0) -> Rates:
         found = list(verdicts)
         return cls(found.count(Verdict.MET) / len(found), found.count(Verdict.NOT_MET) / len(found), used)
 

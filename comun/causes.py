@@ -46,7 +46,7 @@ class Code(StrEnum):
     CLIENT = "client", N_("el receptor no pudo hacer la consulta")  # EMFILE
     UNRECORDED = "unrecorded", N_("causa no registrada")  # the answer or the stored result has none
 
-    def __new__(cls, value: str, text: str = "") -> "Code":
+    def __new__(cls, value: str, text: str = "") -> Code:
         member = str.__new__(cls, value)
         member._value_ = value
         member.text = text
@@ -76,7 +76,7 @@ class Obstacle(IntEnum):
     TRACK_STARTED = 9, N_("con task_track_started, esta versión de Celery guardaría un resultado de cada sonda")
     PARTLY_READ = 10, N_("respuesta leída en parte: es un flujo, supera los 4 MiB o aún llegaba al agotarse el tiempo")
 
-    def __new__(cls, value: int, text: str = "") -> "Obstacle":
+    def __new__(cls, value: int, text: str = "") -> Obstacle:
         member = int.__new__(cls, value)
         member._value_ = value
         member.text = text

@@ -26,7 +26,7 @@ class Reading(NamedTuple):
         return [value for value in self if value is not None]
 
     @classmethod
-    def decode(cls, values: Sequence[object]) -> "Reading":
+    def decode(cls, values: Sequence[object]) -> Reading:
         """Raises ValueError unless `values` is the output of `encode`."""
         counts = [value for value in values if type(value) is int and 0 <= value < 2**53]
         if len(counts) != len(values) or not 1 <= len(counts) <= len(cls._fields):

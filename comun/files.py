@@ -120,7 +120,7 @@ def make_synced_directory(directory: Path) -> None:
         sync_directory(directory.parent)
 
 
-def sync_each_commit(db: "sqlite3.Connection") -> None:
+def sync_each_commit(db: sqlite3.Connection) -> None:
     """Make a connection's commits survive a power cut."""
     db.execute("PRAGMA synchronous = FULL")
     db.execute("PRAGMA fullfsync = ON")  # for macOS, as in `sync_file`
@@ -179,7 +179,7 @@ def take_lock(path: Path, *, shared: bool = False) -> int | None:
             os.lseek(descriptor, 0, os.SEEK_SET)
         else:
             fcntl.flock(descriptor, (fcntl.LOCK_SH if shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):  # as POSIX and Windows say "locked"
+    except BlockingIOError, PermissionError:  # as POSIX and Windows say "locked"
         os.close(descriptor)
         return None
     return descriptor

@@ -80,7 +80,7 @@ class Route(Enum):
         self._then = then
 
     @property
-    def then(self) -> "Route | None":
+    def then(self) -> Route | None:
         """The next row, or None at the end."""
         return Route[self._then] if self._then else None
 

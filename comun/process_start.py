@@ -19,7 +19,7 @@ def read_start_time(pid: int) -> str | None:
             return None
     except psutil.AccessDenied:
         pass  # it exists, and belongs to another user
-    except (psutil.NoSuchProcess, ValueError, OverflowError):
+    except psutil.NoSuchProcess, ValueError, OverflowError:
         return None
     if sys.platform == "win32":
         return ""

@@ -141,7 +141,8 @@ def end_command(process: subprocess.Popen[bytes]) -> None:
 
 async def start_command_async(command: str, folder: Path) -> asyncio.subprocess.Process:
     """Start a detached shell command for `read_output_async`. Raises OSError."""
-    return await asyncio.create_subprocess_shell(command, **_default_options(folder, detached=True) | {"stdout": PIPE})
+    options: dict[str, Any] = {**_default_options(folder, detached=True), "stdout": PIPE}
+    return await asyncio.create_subprocess_shell(command, **options)
 
 
 async def read_output_async(process: asyncio.subprocess.Process) -> bytes:

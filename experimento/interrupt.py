@@ -60,7 +60,7 @@ def interrupt_on_signals() -> Iterator[None]:
     previous = [(number, signal.signal(number, interrupt)) for number in handled]
     previous_hook = sys.unraisablehook
 
-    def retry_interrupt(unraisable: "sys.UnraisableHookArgs") -> None:
+    def retry_interrupt(unraisable: sys.UnraisableHookArgs) -> None:
         if unraisable.exc_type is KeyboardInterrupt and handled:
             threading.Timer(_RETRY_DELAY, _thread.interrupt_main, handled[:1]).start()
         else:

@@ -185,7 +185,7 @@ class Intake:
         try:
             times = self._clock.take(len(keys))
             plain_ids = [new_id(now, random.getrandbits(62)) for now in times]
-            ids = list(map(add_target_key, plain_ids, keys))
+            ids = list(map(add_target_key, plain_ids, keys, strict=True))
             self._in_flight.refuse()
         except SuiteError as exc:
             self._counting.refused(ids, exc)

@@ -45,13 +45,13 @@ class Receptor:
         self._component = self._build_queue(configured, 0.0) if isinstance(configured, Component) else None
 
     @classmethod
-    def make_or_exit(cls, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> "Receptor":
+    def make_or_exit(cls, settings: Settings, chosen: ActiveReceptor, answered: Callable[[], object]) -> Receptor:
         """Create a receptor, or exit with a one-line message if its component cannot be set up."""
         with exit_if_misconfigured():
             return cls(settings, chosen, answered)
 
     @classmethod
-    def from_function(cls, bus: Bus, function: Callable[[str], object], concurrency: int) -> "Receptor":
+    def from_function(cls, bus: Bus, function: Callable[[str], object], concurrency: int) -> Receptor:
         """Create a receptor whose component is a function. Raises as `RegisteredFunction` does."""
         registered = RegisteredFunction(function, concurrency, bus.code_watch)
         settings = bus.celery.settings

@@ -3,15 +3,12 @@
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from celery_proof.diagnosis.model import DiagnosisReport
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.points import EffectDifference, NextEffect, RequestEffect
 from celery_proof.proof.model.recording import list_effects
 from celery_proof.proof.model.row import CrashRow
-
-_Effect = TypeVar("_Effect", EffectDifference, NextEffect, RequestEffect)
 
 
 def add_frames(report: DiagnosisReport, usual: UsualRequest) -> DiagnosisReport:
@@ -48,10 +45,12 @@ class _Stacks:
             worst_case=row.worst_case and self.trace_row(row.worst_case),
         )
 
-    def trace_all(self, effects: Iterable[_Effect]) -> tuple[_Effect, ...]:
+    def trace_all[Effect: (EffectDifference, NextEffect, RequestEffect)](
+        self, effects: Iterable[Effect]
+    ) -> tuple[Effect, ...]:
         return tuple(map(self._trace, effects))
 
-    def _trace(self, effect: _Effect) -> _Effect:
+    def _trace[Effect: (EffectDifference, NextEffect, RequestEffect)](self, effect: Effect) -> Effect:
         """If several stacks fit an effect's lines, it gets only the frames that they all have."""
         first_line = effect.own_line or effect.caller
         known_lines = {first_line, effect.caller or first_line}

@@ -48,7 +48,7 @@ class Risk:
         """The tasks that give it its severity."""
         return [task for task in self.tasks if task not in self.low_tasks]
 
-    def keep_tasks(self, tasks: Sequence[str]) -> "Risk":
+    def keep_tasks(self, tasks: Sequence[str]) -> Risk:
         """Return the risk of only some of its tasks. It is low if none of them makes it high."""
         low_tasks = {task: rating for task, rating in self.low_tasks.items() if task in tasks}
         narrowed = replace(self, tasks=tuple(tasks), low_tasks=low_tasks)
@@ -173,11 +173,11 @@ class DiagnosisReport:
     def overlap_rows(self) -> list[CrashRow]:
         return [row for row in self.crashes if row.point.rival]
 
-    def has_other_request(self, other: "DiagnosisReport") -> bool:
+    def has_other_request(self, other: DiagnosisReport) -> bool:
         """Return whether `[put]` is known to have changed between two reports."""
         return bool(self.entry_point and other.entry_point) and self.entry_point != other.entry_point
 
-    def list_examined_tasks(self, other: "DiagnosisReport") -> set[str]:
+    def list_examined_tasks(self, other: DiagnosisReport) -> set[str]:
         """Return the tasks and web servers for which this proof can speak in a comparison with another."""
         tasks = {row.point.task for row in self.crashes}
         if self.omitted_trials:  # it ran these, and may have found all their faults rare

@@ -55,7 +55,7 @@ def is_serving(system: System, *, timeout: float = 5.0) -> bool:
                 connection.settimeout(timeout)
                 connection.sendall(f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
                 connection.recv(65_536)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

@@ -40,7 +40,7 @@ class _Exposure(NamedTuple):
     publishes: bool  # a worker that is stopping may take the new message, and lose it
     seconds: float
 
-    def covers(self, other: "_Exposure") -> bool:
+    def covers(self, other: _Exposure) -> bool:
         """Return whether this task is at least as easy to harm as another, in every respect."""
         if other.may_wait and not self.may_wait:
             return False

@@ -45,14 +45,14 @@ class BrokerAddress:
     def is_rabbitmq(self) -> bool:
         return self.url.lower().startswith(RABBITMQ)
 
-    def within(self, folder: Path) -> "BrokerAddress":
+    def within(self, folder: Path) -> BrokerAddress:
         """Return the address with the certificate paths in `tls` resolved relative to `folder`."""
         if isinstance(self.tls, bool):
             return self
         paths = {name: value for name, value in self.tls.items() if name.removeprefix("ssl_") in _TLS_FILES}
         return replace(self, tls={**self.tls, **{name: str(folder / str(path)) for name, path in paths.items()}})
 
-    def without_restoring(self) -> "BrokerAddress":
+    def without_restoring(self) -> BrokerAddress:
         """Return the address for a connection that waits for replies.
 
         While it waits, kombu returns the unacknowledged messages of a Redis to their queues, after a visibility
@@ -78,7 +78,7 @@ class BrokerAddress:
                     )
                 ]
             return [self._build_from_urls([url], timeout) for url in urls]
-        except (ValueError, TypeError, LookupError, ImportError):
+        except ValueError, TypeError, LookupError, ImportError:
             raise ConfigurationError(
                 _("kombu no entiende la dirección del broker; {escapes}", escapes=addresses.describe_login_escapes())
             ) from None

@@ -105,7 +105,7 @@ class _Opaque(OrderedDict[Any, Any]):
     def __hash__(self) -> int:  # type: ignore[override]
         return id(self)
 
-    def __call__(self, *_arguments: object) -> "_Opaque":
+    def __call__(self, *_arguments: object) -> _Opaque:
         return _Opaque()
 
     def __setstate__(self, _state: object) -> None:

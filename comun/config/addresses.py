@@ -108,7 +108,7 @@ def _has_known_options(text: str) -> bool:
 
     try:
         redis.Redis.from_url(text).connection_pool.make_connection()
-    except (redis.RedisError, TypeError, ValueError):
+    except redis.RedisError, TypeError, ValueError:
         return False
     return True
 

@@ -58,7 +58,7 @@ def read_running_addresses(var_dir: Path) -> Addresses | None:
         receptor = {name: str(value) for name, value in state.get("receptor", {}).items()}
         store_url = "" if store_url in ("", broker_url) else addresses.store(store_url)
         return Addresses(broker_url, store_url, receptor, tuple(state.get("processes", ())))
-    except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError:
         return None
 
 

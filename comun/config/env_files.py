@@ -131,7 +131,7 @@ def _is_for_compose(name: str, variables: Mapping[str, str]) -> bool:
         return False
     try:
         socket.getaddrinfo(host[1], None)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return True
     return False
 

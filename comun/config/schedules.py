@@ -188,7 +188,7 @@ def _unwrap_range(term: str, field: _Field) -> str:
 def _is_valid(expression: str) -> bool:
     try:
         Cron(expression).measure_period()  # raises ValueError for a date that never comes
-    except (CronSimError, ValueError, TypeError, AssertionError):
+    except CronSimError, ValueError, TypeError, AssertionError:
         return False
     return True
 

@@ -5,7 +5,7 @@ import sys
 from collections.abc import Callable, Mapping, MutableMapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlsplit
 
 from comun import secrets
@@ -21,12 +21,11 @@ from comun.messages import AVAILABILITY, DEADLINE
 LOOPBACK = ("localhost", "127.0.0.1", "127.0.0.0/8", "::1")
 # Prefixes of the variables that only the roles use, so that `up` can leave their defaults to the code that they load.
 RELOADED = ("RECEPTOR_", "CHECK_DEADLINE", "MONITOR_RESEND_", "MONITOR_MAX_IN_FLIGHT", "MONITOR_ACCEPT_TIMEOUT")
-T = TypeVar("T")
 _removed_variables: dict[str, str] = {}  # variables that `isolate_environment` removed from the environment
 _withheld_variables: dict[str, str] = {}  # variables for this process alone, which not even the user's programs get
 
 
-def setting(variable: str, default: T, parse: Callable[[str], Any] = str, *, file: str = "") -> T:
+def setting[T](variable: str, default: T, parse: Callable[[str], Any] = str, *, file: str = "") -> T:
     """Declare a field of `Settings` with its environment variable, default and parser.
 
     The parser raises ValueError with a description of the allowed values. `file` is an alternative variable that names
@@ -50,14 +49,14 @@ def _read_variable(variable: str, file: str, environ: Mapping[str, str]) -> str:
         raise ConfigurationError(_("{file}={name}: no existe ese archivo", file=file, name=name)) from None
     except text_reader.UnreadableText as exc:
         raise ConfigurationError(f"{file}={name}: {exc.cause}") from None
-    except (OSError, ValueError):  # unreadable, or a folder; the original error could quote the secret
+    except OSError, ValueError:  # unreadable, or a folder; the original error could quote the secret
         raise ConfigurationError(_("{file}={name}: no se puede leer ese archivo", file=file, name=name)) from None
     if len(text.splitlines()) != 1:
         raise ConfigurationError(_("{file}={name}: debe contener una sola línea", file=file, name=name))
     return text
 
 
-def _parse_setting(variable: str, text: str, parse: Callable[[str], T], where: str) -> T:
+def _parse_setting[T](variable: str, text: str, parse: Callable[[str], T], where: str) -> T:
     """Parse a setting's text. Raises ConfigurationError, which names `where`: the variable or its `_FILE` form."""
     try:
         return parse(text)
@@ -142,7 +141,7 @@ class Settings:
         return {name: value.strip()} if name else {}
 
     @classmethod
-    def load(cls, environ: Mapping[str, str] = os.environ, *, checks_edits: bool = True) -> "Settings":
+    def load(cls, environ: Mapping[str, str] = os.environ, *, checks_edits: bool = True) -> Settings:
         """Read every setting from the environment. With `checks_edits`, first check `comun/messages.py`.
 
         Raises ConfigurationError with the variable, its value and the allowed values.
@@ -165,7 +164,7 @@ class Settings:
             secrets.register(*secrets.list_url_secrets(url, is_private=True))
         return settings
 
-    def checked(self) -> "Settings":
+    def checked(self) -> Settings:
         """Return these settings after checking that they are consistent. Raises ConfigurationError."""
         if not (self.monitor_token or self.monitor_allow_public or addresses.is_loopback(self.monitor_host)):
             raise ConfigurationError(
@@ -178,7 +177,7 @@ class Settings:
         return self
 
     @classmethod
-    def load_or_exit(cls) -> "Settings":
+    def load_or_exit(cls) -> Settings:
         """Load the settings and join a running suite, if any. Exit with a message if a setting is invalid."""
         env_files.load_for_role()
         with exit_if_misconfigured():
@@ -186,7 +185,7 @@ class Settings:
             settings.store  # noqa: B018 raises if there is none
             return settings
 
-    def with_running_broker(self) -> "Settings":
+    def with_running_broker(self) -> Settings:
         """Return these settings with the running suite's broker, store and receptor, unless they are configured."""
         is_given = is_configured("BROKER_URL")
         running = None if is_given and self.has_store else discovery.read_running_addresses(self.var_dir)

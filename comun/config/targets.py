@@ -104,11 +104,11 @@ class Targets:
         self._by_name = {target.name: target for target in targets}
         self._by_key = {target.key: target for target in self._by_name.values()}
 
-    def current(self) -> "Targets":
+    def current(self) -> Targets:
         """Return the version in force, which never changes. It is the same object until an edit is applied."""
         return self
 
-    def wait_for_edit(self) -> "Targets":
+    def wait_for_edit(self) -> Targets:
         """Return the version in force once any edit that is being read is applied."""
         return self.current()
 

@@ -117,7 +117,7 @@ def _inflate(body: bytes, coding: str, is_partial: bool) -> bytes:
     raise UnsupportedCoding(coding)
 
 
-def _lacks_only_trailer(stream: "zlib._Decompress", body: bytes, output: bytes) -> bool:
+def _lacks_only_trailer(stream: zlib._Decompress, body: bytes, output: bytes) -> bool:
     """Return whether an unfinished stream has all its data. Some servers flush it, or omit the checksum."""
     for trailer in (struct.pack("<II", zlib.crc32(output), len(output)), struct.pack(">I", zlib.adler32(output))):
         for start in range(len(trailer)):

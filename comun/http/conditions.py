@@ -60,7 +60,7 @@ def parse_json(body: bytes | str, default: Any = None) -> Any:
             raw = cast(bytes, body)
             # Repairing megabytes of a binary download would stall the load generator.
             return json.loads(decode_text(raw)) if _JSON_WITH_TEXT.match(raw) else default
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return default
 
 

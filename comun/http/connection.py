@@ -44,7 +44,7 @@ class Destination:
         self.keep_alive = keep_alive.KeepAlive()
         self._routes: dict[tuple[str, str | None, int | None], Route] = {}
 
-    def route(self, url: URL) -> "Route":
+    def route(self, url: URL) -> Route:
         """Return the route to a URL's origin. Raises ConfigurationError for a bad proxy or certificate variable."""
         key = url.scheme, url.raw_host, url.port
         if key not in self._routes:
@@ -418,5 +418,5 @@ def _list_loopbacks() -> list[tuple[socket.AddressFamily, str]]:
     return loopbacks
 
 
-def _has_failed(lookup: "asyncio.Task[list[ResolveResult]]") -> bool:
+def _has_failed(lookup: asyncio.Task[list[ResolveResult]]) -> bool:
     return lookup.cancelled() or lookup.exception() is not None

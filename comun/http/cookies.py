@@ -53,7 +53,7 @@ class CookieJar:
     def __bool__(self) -> bool:
         return self._longest_path > 0
 
-    def __deepcopy__(self, _memo: object) -> "CookieJar":
+    def __deepcopy__(self, _memo: object) -> CookieJar:
         copy = CookieJar()  # the library's lock cannot be copied
         copy._longest_path = self._longest_path
         for cookie in self._jar:

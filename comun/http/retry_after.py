@@ -11,7 +11,7 @@ def parse_retry_after(text: str, now: float, *, unit: float = 1.0) -> float | No
     """
     try:
         seconds = float(text) * unit if text.strip()[:1].isdecimal() else parse_http_date(text) - now
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return max(0.0, seconds)
 

@@ -52,6 +52,6 @@ def find_type_mismatch(body: str, content_type: str) -> Doubt | None:
 def _is_json(text: str) -> bool:
     try:
         json.loads(text, parse_int=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     return True

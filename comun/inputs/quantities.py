@@ -12,13 +12,8 @@ from collections.abc import Callable, Iterable, Mapping
 from decimal import Decimal
 from functools import partial
 from math import inf
-from typing import ParamSpec, TypeVar
 
 from comun.i18n.language import _
-
-P = ParamSpec("P")
-T = TypeVar("T")
-U = TypeVar("U")
 
 MAX_LENGTH = 100  # characters of one quantity
 _MAX_VALUE = 10**30
@@ -153,7 +148,7 @@ def rate_range(value: object) -> tuple[float, float]:
     return _require_single_reading(value, _read_ranges(value, rate, "/s", True), _("un ritmo, como 200/s o 600/min"))
 
 
-def listed(text: str, read: Callable[[str], T]) -> list[T]:
+def listed[T](text: str, read: Callable[[str], T]) -> list[T]:
     """Read a list separated by commas or semicolons; `read` reads one item and raises QuantityError.
 
     A comma between digits separates items only if that leaves valid items; otherwise it is part of a number.
@@ -165,7 +160,7 @@ def listed(text: str, read: Callable[[str], T]) -> list[T]:
     return items
 
 
-def pair(text: str, marks: str, read_first: Callable[[str], T], read_second: Callable[[str], U]) -> tuple[T, U]:
+def pair[T, U](text: str, marks: str, read_first: Callable[[str], T], read_second: Callable[[str], U]) -> tuple[T, U]:
     """Read two quantities around one of the `marks`, which may also occur within them: `1,5ms,20ms`, `50 /s 30 s`."""
     readings: dict[tuple[T, U], str] = {}
     for index, char in enumerate(text if len(text) <= 3 * MAX_LENGTH else ""):
@@ -194,7 +189,7 @@ def boolean(value: object) -> bool:
     return bool(answer)
 
 
-def or_none(read: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T | None:
+def or_none[**P, T](read: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T | None:
     """Call a reader and return None for an invalid value, for a caller with its own message. Ambiguity still raises."""
     try:
         return read(*args, **kwargs)
@@ -235,7 +230,7 @@ def _read_ranges(
     return readings
 
 
-def _require_single_reading(value: object, readings: Mapping[T, str], expected: str) -> T:
+def _require_single_reading[T](value: object, readings: Mapping[T, str], expected: str) -> T:
     """Return the single reading of a value; `readings` maps each one to its spelling."""
     if len(readings) > 1:
         raise AmbiguousQuantity(str(value), *list(readings.values())[:2])

@@ -180,7 +180,7 @@ def _read_json(lines: Sequence[str]) -> Table | None:
             items = json.loads("\n".join(lines), parse_int=str, parse_float=str)
         except json.JSONDecodeError:
             items = [json.loads(line, parse_int=str, parse_float=str) for line in lines if line.strip()]
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     if isinstance(items, dict):
         arrays = [value for value in items.values() if isinstance(value, list)]

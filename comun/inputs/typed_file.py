@@ -12,7 +12,7 @@ from contextlib import suppress
 from difflib import get_close_matches
 from functools import cache
 from pathlib import Path
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 from urllib.parse import unquote, unquote_plus
 
 from pydantic import BaseModel, ConfigDict, PlainValidator, ValidationError
@@ -28,7 +28,6 @@ from comun.text import clean
 
 log = logging.getLogger(__name__)
 Scalar = str | int | float | bool
-M = TypeVar("M", bound=BaseModel)
 
 MAX_VARIABLES = 1_000  # in one value
 _MAX_ERRORS = 20
@@ -98,7 +97,7 @@ class TypedFile:
         self._literal_secrets: list[str] = []
         self._warnings = 0
 
-    def load(self, model: type[M], context: object = None) -> M:
+    def load[M: BaseModel](self, model: type[M], context: object = None) -> M:
         """Expand and validate the file, and register its secrets. Raises ConfigurationError, with a line per error."""
         errors: list[tuple[KeyPath, str]] = []
         data = self._expand_tree(self.data, (), errors)

@@ -14,7 +14,7 @@ from functools import wraps
 from itertools import takewhile
 from pathlib import Path
 from types import CodeType, FrameType
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 import redis
 from celery.exceptions import TaskPredicate
@@ -29,8 +29,6 @@ from comun.store import role_errors
 from comun.store.retry import Loop
 from comun.store.role_errors import STUCK_SECONDS, ErrorKind, RoleError
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Stack = list[FrameType]  # the outermost frame first
 
 _TICK = 1.0  # seconds between two samples of the stacks
@@ -106,7 +104,7 @@ class CodeWatch:
         if code := getattr(inspect.unwrap(function), "__code__", None):
             self._entry_points.add(code)
 
-    def watch_task(self, task: Callable[P, T]) -> Callable[P, T]:
+    def watch_task[**P, T](self, task: Callable[P, T]) -> Callable[P, T]:
         """Decorate a task's function, to report its exceptions and the calls that do not return."""
         self.add_entry_point(task)
         own_error = None
@@ -117,7 +115,7 @@ class CodeWatch:
             self.start()
             try:
                 result = task(*args, **kwargs)
-            except (MalformedMessage, TaskPredicate):  # the sender's mistake, or Celery's `Retry` and the like
+            except MalformedMessage, TaskPredicate:  # the sender's mistake, or Celery's `Retry` and the like
                 raise
             except Exception as exc:
                 self.report(exc)

@@ -208,7 +208,7 @@ def wrap_refused(raw: bytes, queue: str, tag: str, exc: Exception, length: int) 
     try:
         headers = json.loads(raw)["headers"]
         text_headers = {name: value for name, value in headers.items() if isinstance(value, str)}
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         text_headers = {}
     task = text_headers.get("task", "")
     message_id = text_headers.get("id", "")

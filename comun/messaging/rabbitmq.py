@@ -300,7 +300,7 @@ def _to_entry(message: amqp.Message) -> bytes:
     }
     try:
         return str(dumps(entry, skipkeys=True)).encode()
-    except (TypeError, ValueError, RecursionError):
+    except TypeError, ValueError, RecursionError:
         return body
 
 

@@ -21,7 +21,7 @@ class Interval(NamedTuple):
     high: float
 
 
-def lower_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) -> "NDArray[np.float64]":
+def lower_bounds(good: ArrayLike, total: ArrayLike, alpha: float = ALPHA) -> NDArray[np.float64]:
     """Return the exact one-sided lower bounds of the share of successes (Clopper and Pearson 1934).
 
     Sizes need not be whole numbers, so that an effective sample size fits (Korn and Graubard 1998).
@@ -32,10 +32,12 @@ def lower_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) ->
     good = np.asarray(good, float)
     total = np.asarray(total, float)
     has_successes = good > 0
-    return np.where(has_successes, betaincinv(np.where(has_successes, good, 1.0), total - good + 1, alpha), 0.0)
+    return np.asarray(
+        np.where(has_successes, betaincinv(np.where(has_successes, good, 1.0), total - good + 1, alpha), 0.0)
+    )
 
 
-def upper_bounds(good: "ArrayLike", total: "ArrayLike", alpha: float = ALPHA) -> "NDArray[np.float64]":
+def upper_bounds(good: ArrayLike, total: ArrayLike, alpha: float = ALPHA) -> NDArray[np.float64]:
     """Return the exact one-sided upper bounds: one minus the lower bounds of the failure rate."""
     import numpy as np  # noqa: PLC0415
 

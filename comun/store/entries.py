@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import redis
 from redis.client import NEVER_DECODE, Pipeline
@@ -18,8 +18,6 @@ from comun.messages import QUEUES, Status
 from comun.store import SET_ASIDE
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
-R = TypeVar("R")
 LATEST = 4_102_444_800  # the year 2100, epoch seconds: no time in the store is later
 DECODE_ERRORS = (ValueError, TypeError, LookupError, AttributeError, ArithmeticError, RecursionError, MalformedMessage)
 KINDS = {
@@ -90,7 +88,7 @@ skipped: Counter[str] = Counter()  # key → entries that this process could not
 _skipped_in_context: ContextVar[Counter[str]] = ContextVar("skipped here")
 
 
-def decode_entries(key: str, entries: Iterable[T], decode: Callable[[T], R]) -> list[R]:
+def decode_entries[T, R](key: str, entries: Iterable[T], decode: Callable[[T], R]) -> list[R]:
     """Decode the entries of a key, skipping those for which `decode` raises one of BAD."""
     values = []
     for entry in entries:
@@ -101,7 +99,7 @@ def decode_entries(key: str, entries: Iterable[T], decode: Callable[[T], R]) -> 
     return values
 
 
-def decode_single(key: str, entry: T | None, decode: Callable[[T], R]) -> R | None:
+def decode_single[T, R](key: str, entry: T | None, decode: Callable[[T], R]) -> R | None:
     """Decode a key's single entry, or return None if it is missing or unreadable."""
     return next(iter(decode_entries(key, [] if entry is None else [entry], decode)), None)
 

@@ -71,7 +71,7 @@ class IntakeFile:
         self._unconfirmed: int | None = None  # the group whose write to the outbox is under way
 
     @classmethod
-    def claim(cls, lock_path: Path) -> "IntakeFile | None":
+    def claim(cls, lock_path: Path) -> IntakeFile | None:
         """Return the file of this lock, or None if another process has it."""
         lock = files.take_lock(lock_path)
         return None if lock is None else cls(lock_path, lock)
@@ -313,7 +313,7 @@ def list_other_folders(var_dir: Path, store_url: str, client: redis.Redis) -> li
         try:
             noted = files.read_json(path)
             folders.append(ApiFolder(*(str(noted[field]) for field in ApiFolder._fields)))
-        except (OSError, ValueError, LookupError, TypeError):  # damaged, but it still shows that the folder existed
+        except OSError, ValueError, LookupError, TypeError:  # damaged, but it still shows that the folder existed
             folders.append(ApiFolder(path.stem.partition("-")[2], "?", "?"))
     by_token = {folder.token: folder for folder in reversed(folders)}
     return [folder for folder in by_token.values() if not folder.is_at(var_dir)]

@@ -315,7 +315,7 @@ class Outbox:
 def _is_id(raw: bytes) -> bool:
     try:
         return parse_id(raw.decode()) == raw.decode()
-    except (ValueError, MalformedMessage):
+    except ValueError, MalformedMessage:
         return False
 
 

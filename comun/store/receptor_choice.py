@@ -45,7 +45,7 @@ class Choice(NamedTuple):
         is_selected = self.shown != self.configured if self.selected is None else self.selected
         return is_selected and bool(self.model)
 
-    def matches(self, other: "Choice") -> bool:
+    def matches(self, other: Choice) -> bool:
         """Return whether both describe the same receptors, whenever they started."""
         return (self.shown, self.portion, self.selected) == (other.shown, other.portion, other.selected)
 

@@ -9,13 +9,11 @@ import time
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from comun.errors import SuiteError
 from comun.store import translate_errors
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 LONGEST_PAUSE = 2.0  # maximum seconds between two attempts of `retry_with_backoff`
 FAILURE_THRESHOLD = 3  # consecutive failures after which `list_failing_loops` reports a loop
 
@@ -49,7 +47,7 @@ class Loop:
         self._stopped = False
         self._failures = 0  # consecutive
 
-    def start(self) -> "Loop":
+    def start(self) -> Loop:
         """Start the thread unless it runs already."""
         with self._start_lock:
             if self._thread is None:
@@ -125,7 +123,7 @@ def sleep_safely(seconds: float) -> None:
             select.select((), (), (), seconds)
 
 
-def retry_with_backoff(action: Callable[[], T], *, until: float = math.inf, longest: float = LONGEST_PAUSE) -> T:
+def retry_with_backoff[T](action: Callable[[], T], *, until: float = math.inf, longest: float = LONGEST_PAUSE) -> T:
     """Call `action`, retrying with backoff while it raises a transient error (a SuiteError with `retry_after`).
 
     Pauses grow from 0.05 to `longest` seconds. At the deadline `until` (monotonic seconds), the last error is raised.

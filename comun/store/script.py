@@ -29,7 +29,7 @@ class Script:
             self._pid = os.getpid()
         try:
             return self._run(self._idle.pop(), args)
-        except (IndexError, redis.ConnectionError, redis.TimeoutError):
+        except IndexError, redis.ConnectionError, redis.TimeoutError:
             pass  # no idle connection, or the broker closed it
         return self._run(self._pool.connection_class(**self._pool.connection_kwargs), args)
 

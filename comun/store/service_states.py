@@ -57,14 +57,14 @@ class ServiceReport(NamedTuple):
     def had_outage_near(self, moment: float) -> bool:
         return bool(self.outage) and self.outage[0] - _NOTICE_DELAY <= moment <= self.outage[-1] + _CALL_TIMEOUT
 
-    def enter(self, state: ServiceState, now: float) -> "ServiceReport":
+    def enter(self, state: ServiceState, now: float) -> ServiceReport:
         """Return the report after one more sighting. Outages in quick succession, as in a crash loop, count as one."""
         report = self._replace(state=state, at=now)
         if state in (ServiceState.READY, ServiceState.STARTING):
             return report
         return report._replace(outage=[self.outage[0] if self.had_outage_near(now) else now, now])
 
-    def shift(self, seconds: float) -> "ServiceReport":
+    def shift(self, seconds: float) -> ServiceReport:
         """Return the report on a clock that is this far ahead."""
         return self._replace(at=self.at + seconds, outage=[moment + seconds for moment in self.outage])
 

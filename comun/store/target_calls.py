@@ -96,7 +96,7 @@ class CallRecord(NamedTuple):
         """Return whether a run has started and not ended within the grace."""
         return min(now, heard.until) > self._find_oldest_run(job, now, heard) + job.grace
 
-    def checked(self, job: Job, now: float, heard: Listening, failures: int) -> "CallRecord":
+    def checked(self, job: Job, now: float, heard: Listening, failures: int) -> CallRecord:
         """Return the record after a check. `failures` is the number of failed checks that opens an incident.
 
         A killed run never ends. It is therefore given up once a run that began after its deadline has succeeded, but
@@ -130,7 +130,7 @@ class CallRecord(NamedTuple):
         allowed = self._find_due(heartbeat, self.called) + heartbeat.grace - self.called
         return Cause(Code.HEARTBEAT, _compare_seconds(now - self.called, allowed))
 
-    def visited(self, heartbeat: Job, now: float, *, was_stopped: bool) -> "CallRecord":
+    def visited(self, heartbeat: Job, now: float, *, was_stopped: bool) -> CallRecord:
         """Return the record after a visit of the scheduler. A new target gets a whole period for its first call.
 
         `was_stopped` stands in for a missing record of listening: a call that fell due meanwhile gets a new period.

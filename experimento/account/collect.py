@@ -95,7 +95,7 @@ def _poll_until_stable(
         has_time = time.monotonic() < deadline  # before the snapshot: a slow witness must not use up the wait
         try:
             account = take_account(journals, query, on_read)
-        except (StoreUnavailable, ConfigurationError):
+        except StoreUnavailable, ConfigurationError:
             if previous_tasks is None or time.monotonic() >= deadline or is_stopped():
                 raise  # a failure of the first poll suggests a wrong address
             time.sleep(_POLL_INTERVAL)

@@ -170,7 +170,7 @@ class CombinedWitness:
             return None
         try:
             answer = self._group_by_request(read_effects(list(tasks.values())))
-        except (ConfigurationError, StoreUnavailable):  # its query may reject a task id
+        except ConfigurationError, StoreUnavailable:  # its query may reject a task id
             return None
         if not any(map(answer.get, tasks)):
             return None

@@ -370,7 +370,7 @@ def fit_probes(done: Sequence[FinishedRun], found: Capacity, by: str) -> Scalabi
     """Fit the universal scalability law. Returns None for a search by rate, or if no fit is possible."""
     if by != "threads":
         return None
-    points = zip(found.probes, map(_compute_throughput, found.probes, done), strict=True)
+    points = zip(found.probes, map(_compute_throughput, found.probes, done, strict=False), strict=True)
     measured = [(probe.load, throughput) for probe, throughput in points if throughput is not None]
     return fit_scalability([load for load, _throughput in measured], [throughput for _load, throughput in measured])
 

@@ -92,7 +92,7 @@ class Diagnosis(Enum):
     IGNORED_SETTING = misconfigured.IGNORED_SETTING
     UNDECIDED = model.UNDECIDED  # the finding lists the candidates
 
-    def __new__(cls, cause: model.Cause) -> "Diagnosis":
+    def __new__(cls, cause: model.Cause) -> Diagnosis:
         member = object.__new__(cls)
         member._value_ = cause.code
         member.cause = cause
@@ -113,7 +113,7 @@ class Diagnosis(Enum):
         return self.cause.page and _CELERY_DOCS + self.cause.page
 
     @property
-    def remedy(self) -> "Remedy":
+    def remedy(self) -> Remedy:
         """The remedy for Celery's default settings on Redis. `choose_remedy` adapts it to a worker."""
         return choose_remedy(self, None)
 

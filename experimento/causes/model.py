@@ -33,15 +33,15 @@ class Fact:
     values: Mapping[str, str | int | float] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, code: str, **values: str | float) -> "Fact":
+    def of(cls, code: str, **values: str | float) -> Fact:
         return cls(code, values)
 
     @classmethod
-    def of_worker(cls, code: str, worker: Worker) -> "Fact":
+    def of_worker(cls, code: str, worker: Worker) -> Fact:
         return cls.of(code, node=worker.node, pid=str(worker.pid))
 
     @classmethod
-    def list_for_restorer(cls, restorer: Worker | None, holder: Worker | None) -> "list[Fact]":
+    def list_for_restorer(cls, restorer: Worker | None, holder: Worker | None) -> list[Fact]:
         """Return the fact that names the worker whose timeout applies, if it is shorter than the holder's own."""
         limit, own = (worker.visibility_timeout or 0.0 if worker else 0.0 for worker in (restorer, holder))
         if restorer is None or holder is None or limit >= own:
@@ -50,7 +50,7 @@ class Fact:
         return [cls("others_timeout", {**values, "limit": limit, "seconds": own})]
 
     @classmethod
-    def of_deliveries(cls, task: Task) -> "Fact":
+    def of_deliveries(cls, task: Task) -> Fact:
         return cls.of("deliveries", n=task.received, runs=task.started)
 
 
@@ -77,15 +77,15 @@ class Advice(NamedTuple):
 class Case(NamedTuple):
     """The diagnosis of one request."""
 
-    cause: "Cause"
+    cause: Cause
     remedy: Advice
     evidence: tuple[Fact, ...]
-    candidates: "tuple[Cause, ...]" = ()
+    candidates: tuple[Cause, ...] = ()
     error: str = ""  # cases with different errors are different findings
     weight: float = 0.0  # a finding shows the evidence of its case with the highest weight
 
     @classmethod
-    def undecided(cls, candidates: "tuple[Cause, ...]", *evidence: Fact) -> "Case":
+    def undecided(cls, candidates: tuple[Cause, ...], *evidence: Fact) -> Case:
         """Return a case whose evidence fits several causes, or does not prove its only one."""
         return cls(UNDECIDED, GATHER_EVIDENCE, evidence, candidates)
 
@@ -109,7 +109,7 @@ class Change(NamedTuple):
     value: object
 
     @classmethod
-    def enabling(cls, option: str, worker: Worker, task: str) -> "Change":
+    def enabling(cls, option: str, worker: Worker, task: str) -> Change:
         """Return the change that turns on a task's option: in the application's settings, unless the task sets it."""
         is_own = option in worker.task(task).overrides or getattr(worker.defaults, option, False)
         return cls(Scope.TASK, option, value=True) if is_own else cls(Scope.SETTING, f"task_{option}", value=True)

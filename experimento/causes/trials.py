@@ -168,7 +168,7 @@ class Trial(Enum):
         is_batched=True,
     )
 
-    def __new__(cls, *columns: object) -> "Trial":
+    def __new__(cls, *columns: object) -> Trial:
         spec = TrialSpec._make(columns)
         member = object.__new__(cls)
         member._value_ = spec.code

@@ -72,15 +72,15 @@ class AvailabilityTest:
     requests: int
     pause: float
     lockstep: bool
-    described: "System | None"
+    described: System | None
     url: str | None
     timeout: float
     texts: tuple[str, ...] = ()
     outage: DeclaredOutage | None
     out: Path
     limit: float = field(init=False)  # per cent, for the seventh line; `--require` can replace the script's own
-    _order: "RunSpec" = field(init=False)
-    _done: "FinishedRun" = field(init=False)
+    _order: RunSpec = field(init=False)
+    _done: FinishedRun = field(init=False)
 
     def send_requests(self, expected: float, format_line: FormatLine) -> list[Record]:
         """Run the load, print a line for each request, and store the run. `expected` is the required percentage."""

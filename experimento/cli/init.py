@@ -340,7 +340,7 @@ def _fetch_operation(url: str) -> Operation | None:
         )
     try:
         return pick_operation(parse_json(answer.body)) if answer.status == 200 and parts.path in ("", "/") else None
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         return None
 
 
@@ -367,7 +367,7 @@ def _find_workers(broker: BrokerAddress, folder: Path) -> Iterator[RunningWorker
             # The PID of a worker on another machine or in a container may belong to an unrelated process here.
             if command_line and (node.partition("@")[2] == socket.gethostname() or "celery" in command_line):
                 yield _describe_worker(process, folder)
-        except (psutil.Error, LookupError, TypeError):
+        except psutil.Error, LookupError, TypeError:
             continue
 
 

@@ -101,7 +101,7 @@ class ShareParam(click.ParamType[float]):
 def command(
     ctx: click.Context,
     *,
-    described: "System | None",
+    described: System | None,
     target: float,
     expected: float | None,
     power: float,

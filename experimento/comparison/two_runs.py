@@ -42,7 +42,7 @@ class Change(Enum):
         return self not in (Change.NONE, Change.UNKNOWN)
 
     @classmethod
-    def of(cls, subject: str, interval: Interval) -> "Change":
+    def of(cls, subject: str, interval: Interval) -> Change:
         """Classify the confidence interval of a difference between groups of runs."""
         if interval.low <= 0 <= interval.high:  # an unbounded interval is no evidence of equality
             return cls.NONE if isfinite(interval.low) and isfinite(interval.high) else cls.UNKNOWN

@@ -527,7 +527,7 @@ def _is_steady(suite: Running, settings: Settings) -> bool:
             # Named targets are checked all the time, so with them the queues may never be empty.
             is_drained = "TARGETS" in suite.receptor or not any(client.llen(queue) for queue in QUEUES)
             return answered and not in_flight and is_drained
-    except (requests.RequestException, StoreUnavailable):
+    except requests.RequestException, StoreUnavailable:
         return False
 
 

@@ -95,12 +95,12 @@ def wait_for_running_task(target: _Target, system: System, is_own: Callable[[str
     wait_until(lambda: any(map(is_own, tasks.runners())) or tasks.ended >= _SHORT, BUSY_TIMEOUT)
 
 
-def follow_load(target: _Target, system: System) -> "RunningTasks":
+def follow_load(target: _Target, system: System) -> RunningTasks:
     names = {system.tables.put.task, *(hop.task for hop in system.tables.hop)}
     return RunningTasks(system.journals, LoadRequests(target.load_began, {name for name in names if name}))
 
 
-def let_worker_reserve(tasks: "RunningTasks", is_own: Callable[[str], object] | None) -> None:
+def let_worker_reserve(tasks: RunningTasks, is_own: Callable[[str], object] | None) -> None:
     """Let a worker with a suspended pool acknowledge and, if `is_own` tells its processes, reserve a message."""
     time.sleep(_STALL)
     deadline = time.monotonic() + BUSY_TIMEOUT  # at a low rate this takes a while

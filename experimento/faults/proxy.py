@@ -43,7 +43,7 @@ class FaultProxy:
     def _poll_control(self) -> None:
         try:
             mode = files.read_json(self._control)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             mode = PASS
         if mode == self._mode:
             return
@@ -83,7 +83,7 @@ class FaultProxy:
     async def _pump(
         self,
         reader: asyncio.StreamReader,
-        pair: "_ConnectionPair",
+        pair: _ConnectionPair,
         get_writer: Callable[[], asyncio.StreamWriter | None],
     ) -> None:
         """Forward one direction of a connection. On a half-open connection, the client's data is read and discarded."""

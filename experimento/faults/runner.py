@@ -153,7 +153,7 @@ def _run_engine(fault: Fault, load: FaultLoad, sandbox: Sandbox, folder: Path) -
             echo(message)
     try:
         entries: Mapping[str, Any] = files.read_json(journal)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         error = _("el motor terminó con el código {code}", code=engine.returncode)
         return FaultRun(fault, failed=(error,), output=output.name)
     if errors := list_errors(entries):

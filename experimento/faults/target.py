@@ -117,7 +117,7 @@ class FaultScope:
         table = tables[0].model_copy(update={"recovers": self.recovers or tables[0].recovers})
         return Confirmation(table, self.system.folder)
 
-    def target(self, fault: str) -> "FaultTarget":
+    def target(self, fault: str) -> FaultTarget:
         """Return the target of a fault. Raises SuiteError."""
         if self.system is None:
             return FaultTarget(fault, self.settings)

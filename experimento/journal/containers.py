@@ -27,7 +27,7 @@ class ProcessId(NamedTuple):
     namespace: str
 
     @classmethod
-    def of(cls, process: str) -> "ProcessId":
+    def of(cls, process: str) -> ProcessId:
         pid, _dot, token = process.partition(".")
         start, _dash, rest = token.partition("-")
         return cls(pid, start, rest.rpartition("-")[0])

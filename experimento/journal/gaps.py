@@ -60,7 +60,7 @@ class Gap:
             return (self.since,) if self.damage is Damage.WORKER else ()
         return self.since - SKEW, self.since - _MARGIN, self.until, self.until + _MARGIN, self.until + SKEW
 
-    def without(self, number: int) -> Iterator["Gap"]:
+    def without(self, number: int) -> Iterator[Gap]:
         """Yield the remaining parts of the gap after one of its lines is found."""
         if not self.first <= number <= self.last:
             yield self

@@ -2,12 +2,9 @@
 
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 from functools import cache
-from typing import TypeVar
-
-Value = TypeVar("Value")
 
 
-class LazyMapping(Mapping[str, Value]):
+class LazyMapping[Value](Mapping[str, Value]):
     """A mapping with `hidden` items besides the `loaded` ones.
 
     Its length, its loaded items and its missing keys are cheap. Iterating, or reading a hidden item, calls `load` once
@@ -47,17 +44,17 @@ class LazyMapping(Mapping[str, Value]):
     def values(self) -> ValuesView[Value]:
         return self.load().values()
 
-    def changed(self, change: Callable[[Mapping[str, Value]], Mapping[str, Value]]) -> "LazyMapping[Value]":
+    def changed(self, change: Callable[[Mapping[str, Value]], Mapping[str, Value]]) -> LazyMapping[Value]:
         """Return the result of a change that leaves the hidden items as they are."""
         return LazyMapping(change(self.loaded), self._hidden, self._may_hide, lambda: change(self.load()))
 
 
-def get_loaded(items: Mapping[str, Value]) -> Mapping[str, Value]:
+def get_loaded[Value](items: Mapping[str, Value]) -> Mapping[str, Value]:
     """Return the items of a mapping that are in memory: all of them, unless it is `LazyMapping`."""
     return items.loaded if isinstance(items, LazyMapping) else items
 
 
-def apply_change(
+def apply_change[Value](
     items: Mapping[str, Value], change: Callable[[Mapping[str, Value]], Mapping[str, Value]]
 ) -> Mapping[str, Value]:
     """Apply a change that leaves any hidden items as they are, without loading them."""

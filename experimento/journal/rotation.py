@@ -28,7 +28,7 @@ _LATE_WRITES = 2.0  # seconds for which a process may still append to a deleted 
 _RESERVED_SPACE = 256 * 1024 * 1024  # bytes left free in the temporary folder; a segment that needs them is given up
 _COPY_SIZE = 1 << 20
 
-_active_pins: list["Pins"] = []
+_active_pins: list[Pins] = []
 _TAIL = 65_536  # bytes that hold a segment's last lines
 
 
@@ -219,7 +219,7 @@ class RotationHistory:
     clocks: Mapping[str, int]  # host → the time of its latest line, in microseconds
 
     @classmethod
-    def of(cls, folders: Sequence[Path]) -> "RotationHistory | None":
+    def of(cls, folders: Sequence[Path]) -> RotationHistory | None:
         """Describe the journals as they are now; None if no segment has been rotated away. Raises OSError."""
         segments = find_segments(folders)
         names = {parse_segment_name(path) for path in segments}

@@ -17,7 +17,7 @@ class Trace:
     entries: Sequence[JournalEntry]
 
     @classmethod
-    def of(cls, name: str, entries: Sequence[JournalEntry], *others: str) -> "Trace":
+    def of(cls, name: str, entries: Sequence[JournalEntry], *others: str) -> Trace:
         """Select the events of the request that has this id, or a task with this id; likewise for the `others`."""
         events = [entry.event for entry in entries if entry.event.task]
         names = {name, *others}

@@ -172,7 +172,7 @@ def _parse_worker(path: Path, text: str) -> Worker:
 
 
 @cache
-def _get_validator(record_type: type) -> "TypeAdapter[Any]":
+def _get_validator(record_type: type) -> TypeAdapter[Any]:
     from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
 
     return TypeAdapter(record_type)

@@ -158,7 +158,7 @@ class Worker:
         """The application's spelling of each setting; empty if it was not recorded."""
         return self.configuration.names if self.configuration else {}
 
-    def can_restore_for(self, holder: "Worker") -> bool:
+    def can_restore_for(self, holder: Worker) -> bool:
         """Return whether it sees another worker's unacknowledged messages, and returns the overdue ones."""
         return self.ack_emulation and self._unacked_store == holder._unacked_store
 

@@ -193,7 +193,7 @@ def _sort_by_time_since_fault(measures: Measures, selection: Flags, is_during: F
     first_during = measures.intended[is_during][0]
     latest_during = np.maximum.accumulate(np.where(is_during, measures.intended, first_during))
     time_since_fault = (measures.intended - latest_during)[selection]
-    return ~measures.available[selection][np.argsort(time_since_fault, kind="stable")]
+    return np.asarray(~measures.available[selection][np.argsort(time_since_fault, kind="stable")])
 
 
 def _measure_worst_rise(baseline: _Baseline, during: Flags, later: Flags) -> UnavailableAnswers:

@@ -238,7 +238,7 @@ def _doubt_unseen_injections(facts: _Facts, results: list[RequirementResult]) ->
             return on_seen_part
         return downgrade_unproven(result, describe_obstacle({"code": "unseen", "detail": ""}))
 
-    return list(map(check, facts.requirements, results))
+    return list(map(check, facts.requirements, results, strict=False))
 
 
 def _explain_some_unseen(signs: Sequence[str]) -> str:

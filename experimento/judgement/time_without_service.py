@@ -284,7 +284,8 @@ def _find_symptom_bursts(
     failed = symptom.flags[rows]
     if not failed.any():
         return ()
-    injected, undoing, undone = np.searchsorted(requests.sent[rows], (fault.injected, fault.undoing, fault.undone))
+    moments = (fault.injected, fault.undoing, fault.undone)
+    injected, undoing, undone = map(int, np.searchsorted(requests.sent[rows], moments))
     during_injection = (0, injected)
     during_undo = (undoing, max(undoing, undone))
     costs = compute_start_costs(len(rows), [during_injection, during_undo], odds)

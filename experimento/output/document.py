@@ -57,7 +57,7 @@ class Untrusted:
 class Styled:
     """Text with a style. A renderer ignores the styles that its format lacks."""
 
-    text: "Text"
+    text: Text
     bold: bool = False
     code: bool = False
     colour: str = ""
@@ -69,7 +69,7 @@ class Marked:
     """Text after the sign of its tone, in the tone's colour."""
 
     tone: Tone
-    text: "Text"
+    text: Text
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +132,7 @@ class Item:
     """A list item with nested items. With a tone, it is a line of a checklist, and its children explain it."""
 
     text: Text
-    children: Sequence["Text | Item | Listing"] = ()
+    children: Sequence[Text | Item | Listing] = ()
     tone: Tone | None = None
 
 
@@ -187,7 +187,7 @@ class Details:
     """Blocks that are collapsed under a title, where the format allows it."""
 
     title: str
-    blocks: "Document"
+    blocks: Document
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +195,7 @@ class Section:
     """Blocks under a title. A page shows a top-level section as a card. A section without blocks is left out."""
 
     title: Text
-    blocks: "Document"
+    blocks: Document
     tone: Tone | None = None
     anchor: str = ""  # for links to `#anchor`
 
@@ -213,7 +213,7 @@ class Answer:
 
     tone: Tone
     headline: Text
-    blocks: "Document" = ()
+    blocks: Document = ()
     label: str = ""  # precedes the headline in a terminal, such as "Verdict: "
     subject: Text = ""  # follows the headline in Markdown, which has no header to name what was judged
 
@@ -229,8 +229,8 @@ class Drawing:
 class OnPage:
     """Blocks that only a page has room for, and the short form that the terminal and Markdown show instead."""
 
-    blocks: "Document"
-    otherwise: "Document" = ()
+    blocks: Document
+    otherwise: Document = ()
 
 
 Block = (

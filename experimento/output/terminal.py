@@ -237,7 +237,7 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
     return [
         _join_cells(line, widths, table.alignments, _GAP)
         for row in rows
-        for line in zip_longest(*map(_fill, row, widths), fillvalue="")
+        for line in zip_longest(*map(_fill, row, widths, strict=False), fillvalue="")
     ]
 
 

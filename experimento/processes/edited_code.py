@@ -89,7 +89,7 @@ def _compile(python: str, edits: Sequence[tuple[str, float]]) -> list[tuple[str,
     try:
         argv = [python, "-I", "-S", "-c", _COMPILE]
         result = subprocess.run(argv, input=names, capture_output=True, timeout=_TIMEOUT, check=False)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return []
     return [(paths[int(index)], int(line)) for index, line in map(bytes.split, result.stdout.splitlines())]
 

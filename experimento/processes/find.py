@@ -119,5 +119,5 @@ def is_process_running(process: Process, folder: Path, journals: Sequence[Path] 
     try:
         pid = find_pids(process, folder, journals)[0]
         return bool(psutil.Process(pid).status() != psutil.STATUS_STOPPED)
-    except (SuiteError, psutil.NoSuchProcess):
+    except SuiteError, psutil.NoSuchProcess:
         return False

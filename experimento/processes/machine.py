@@ -31,7 +31,7 @@ class LocalProcess:
     environment: dict[str, str] | None = None
 
     @classmethod
-    def of(cls, pid: int) -> "LocalProcess":
+    def of(cls, pid: int) -> LocalProcess:
         try:
             facts = psutil.Process(pid).as_dict(["cmdline", "cwd", "environ"])
         except DENIED:

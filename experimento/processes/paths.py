@@ -24,7 +24,7 @@ class PathSpeller:
     has_moved: bool = False  # the program leaves `cwd`, so a path that it opens itself has to stay absolute
 
     @classmethod
-    def of(cls, folder: Path, cwd: Path | None, search_path: str) -> "PathSpeller":
+    def of(cls, folder: Path, cwd: Path | None, search_path: str) -> PathSpeller:
         """The checkout is the Git repository that holds the experiment file's `folder`, or else that folder."""
         repositories = (path for path in (folder, *folder.parents) if (path / ".git").exists())
         root = next(repositories, folder)

@@ -49,7 +49,7 @@ def read_redis_state(instance: Instance) -> RedisState | None:
             return None
         try:
             settings = redis_settings.read_settings(url)
-        except (SuiteError, redis.RedisError):
+        except SuiteError, redis.RedisError:
             settings = {}
         return RedisState(url, settings, info)
     return None

@@ -22,13 +22,13 @@ class IdColumns:
     low: Words
 
     @classmethod
-    def from_raw(cls, raw: bytes) -> "IdColumns":
+    def from_raw(cls, raw: bytes) -> IdColumns:
         """Build from concatenated 16-byte ids that are already sorted."""
         words = np.frombuffer(raw, dtype=">u8").astype(np.uint64).reshape(-1, 2)
         return cls(np.ascontiguousarray(words[:, 0]), np.ascontiguousarray(words[:, 1]))
 
     @classmethod
-    def from_texts(cls, texts: Iterable[str]) -> "IdColumns":
+    def from_texts(cls, texts: Iterable[str]) -> IdColumns:
         """Parse, sort and deduplicate ids in canonical form. Raises MalformedMessage for the first invalid id."""
         id_texts = list(texts)
         try:
@@ -40,7 +40,7 @@ class IdColumns:
         return cls._sorted(ids.high, ids.low)
 
     @classmethod
-    def _sorted(cls, high: Words, low: Words) -> "IdColumns":
+    def _sorted(cls, high: Words, low: Words) -> IdColumns:
         order = np.lexsort((low, high))
         high = high[order]
         low = low[order]
@@ -48,7 +48,7 @@ class IdColumns:
         is_first[1:] = (high[1:] != high[:-1]) | (low[1:] != low[:-1])
         return cls(high[is_first], low[is_first])
 
-    def joined(self, others: "IdColumns") -> "IdColumns":
+    def joined(self, others: IdColumns) -> IdColumns:
         return self._sorted(np.concatenate((self.high, others.high)), np.concatenate((self.low, others.low)))
 
     def __len__(self) -> int:
@@ -67,10 +67,10 @@ class IdColumns:
     def text(self, index: int) -> str:
         return from_bytes(int(self.high[index]).to_bytes(8, "big") + int(self.low[index]).to_bytes(8, "big"))
 
-    def subset(self, chosen: NDArray[np.bool_]) -> "IdColumns":
+    def subset(self, chosen: NDArray[np.bool_]) -> IdColumns:
         return IdColumns(self.high[chosen], self.low[chosen])
 
-    def positions(self, others: "IdColumns") -> Integers:
+    def positions(self, others: IdColumns) -> Integers:
         """Return for each of `others` its index in these ids, or -1."""
         index = np.searchsorted(self.high, others.high)
         result = np.full(len(others), -1, dtype=np.int64)
@@ -84,7 +84,7 @@ class IdColumns:
             index = index + 1
         return result
 
-    def holds(self, others: "IdColumns") -> NDArray[np.bool_]:
+    def holds(self, others: IdColumns) -> NDArray[np.bool_]:
         return self.positions(others) >= 0
 
 

@@ -50,7 +50,7 @@ class LogLines:
     count: int
 
     @classmethod
-    def join(cls, parts: "list[LogLines]") -> "LogLines":
+    def join(cls, parts: list[LogLines]) -> LogLines:
         parts = parts or [parse_log_lines(np.empty(0, dtype=np.uint8), 1)]
         return cls(
             tuple(np.concatenate(columns) for columns in zip(*(part.walls for part in parts), strict=True)),
@@ -135,7 +135,7 @@ def _stack_lines(data: Bytes, starts: Integers, length: int) -> Bytes:
         return np.empty((0, length), dtype=np.uint8)
     # View each offset of the buffer as an item of `length` bytes, so that indexing copies whole lines.
     windows = np.ndarray((len(data) - length + 1,), dtype=f"V{length}", buffer=data, strides=(1,))
-    return windows[starts].view(np.uint8).reshape(len(starts), length)
+    return np.asarray(windows[starts].view(np.uint8).reshape(len(starts), length))
 
 
 def _parse_wall_times(table: Bytes) -> tuple[Integers, NDArray[np.bool_]]:

@@ -3,7 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -33,9 +33,6 @@ class ForeignLines(NamedTuple):
     hop: Integers
     wall: Integers
     number: Integers
-
-
-T = TypeVar("T", MissingLines, ForeignLines)
 
 
 def compare_events(evidence: SuiteSnapshot, scope: Scope, findings: Discrepancies) -> None:
@@ -230,7 +227,7 @@ def _find_unequal_counts(expected: Integers, logged: Integers) -> tuple[Integers
     return times, required, actual
 
 
-def _concatenate(kind: type[T], parts: list[T]) -> T:
+def _concatenate[T: (MissingLines, ForeignLines)](kind: type[T], parts: list[T]) -> T:
     columns = zip(*parts, strict=True) if parts else [[np.empty(0, dtype=np.int64)]] * 3
     return kind(*(np.concatenate(column) for column in columns))
 

@@ -105,7 +105,7 @@ def read_stored_verdict(folder: Path) -> StoredVerdict | None:
         summary = files.read_json(folder / report.SUMMARY)
         by_requirement = {item["text"]: Verdict(item["verdict"]) for item in summary["requirements"]}
         return StoredVerdict(Exit(summary["exit"]), by_requirement)
-    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+    except OSError, ValueError, LookupError, TypeError, RecursionError:
         return None
 
 
@@ -138,5 +138,5 @@ def _check_summary(path: Path) -> None:
         formats.check_version(path, files.read_json(path)["version"], formats.SUMMARY_VERSION)
     except (formats.NewerFormat, TooLarge) as exc:
         raise records.UnreadableRun(str(exc)) from exc
-    except (OSError, ValueError, LookupError, TypeError, RecursionError):
+    except OSError, ValueError, LookupError, TypeError, RecursionError:
         return

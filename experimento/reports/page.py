@@ -23,7 +23,7 @@ from experimento.stats.formatting import format_duration
 if TYPE_CHECKING:
     from jinja2 import Environment
 
-_page_environment: ContextVar["Environment"] = ContextVar("page_environment")  # of the page that is being rendered
+_page_environment: ContextVar[Environment] = ContextVar("page_environment")  # of the page that is being rendered
 
 
 def render_page(
@@ -68,7 +68,7 @@ def draw(template: str, macro: str, *arguments: object) -> Drawing:
     return Drawing(lambda: getattr(_page_environment.get().get_template(template).module, macro)(*arguments))
 
 
-def make_environment() -> "Environment":
+def make_environment() -> Environment:
     """Return the Jinja environment of the page's frame and of the charts."""
     from experimento.reports.template_loader import make_base_environment  # noqa: PLC0415 only HTML needs Jinja
 
@@ -114,5 +114,5 @@ def format_timestamp(microseconds: int) -> str:
     """Format a timestamp in UTC. The page's script converts it to the reader's time zone."""
     try:
         return f"{datetime.fromtimestamp(microseconds / 1e6, UTC):%Y-%m-%d %H:%M:%S.%f}"
-    except (ValueError, OverflowError, OSError):  # another system's timestamp may be out of range
+    except ValueError, OverflowError, OSError:  # another system's timestamp may be out of range
         return "—"

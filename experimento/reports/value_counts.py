@@ -70,7 +70,7 @@ def _tabulate(rows: Sequence[ValueRow]) -> Table:
     tallies = [[*(row["periods"][period] for period in periods), row["whole"]] for row in rows]
     totals = [sum(tally["count"] for tally in column) for column in zip(*tallies, strict=True)]
     cells: list[list[Text]] = [
-        [_name_row(row), *map(_format_tally, row_tallies, totals)]
+        [_name_row(row), *map(_format_tally, row_tallies, totals, strict=False)]
         for row, row_tallies in zip(rows, tallies, strict=True)
     ]
     sums: list[Text] = [Styled(text, bold=True) for text in (_("Total"), *map(count, totals))]

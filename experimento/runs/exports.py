@@ -106,5 +106,5 @@ def _read_notes(var_dir: Path) -> dict[str, float]:
     try:
         notes = files.read_state(var_dir / STATE_FILE)
         return {name: float(moment) for name, moment in notes.items()}
-    except (OSError, ValueError, TypeError, AttributeError, RecursionError):
+    except OSError, ValueError, TypeError, AttributeError, RecursionError:
         return {}

@@ -136,7 +136,7 @@ def differ_only_in_masks(commands: Sequence[str]) -> bool:
     def covers(masked: str, other: str) -> bool:
         masked_words = masked.split()
         other_words = other.split()
-        return len(masked_words) == len(other_words) and all(map(_covers_word, masked_words, other_words))
+        return len(masked_words) == len(other_words) and all(map(_covers_word, masked_words, other_words, strict=True))
 
     return any(all(covers(masked, other) for other in commands) for masked in commands)
 

@@ -10,7 +10,7 @@ from enum import StrEnum
 from http import HTTPStatus
 from itertools import chain
 from pathlib import Path
-from typing import Any, NamedTuple, Self, TextIO, TypeVar
+from typing import Any, NamedTuple, Self, TextIO
 
 from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
@@ -21,8 +21,6 @@ from comun.text import clean
 from experimento.runs import stored_messages
 from experimento.runs.models import RecordLine, RunPlan
 from experimento.runs.validation import WrongShape, check_memory_for_models, validate
-
-T = TypeVar("T")
 
 NAME = run_names.NAME  # valid run names: no paths, markup or hidden folders
 NAME_RULE = N_(
@@ -169,7 +167,7 @@ def _read_file(path: Path) -> list[Record]:
         return read_lines(path, lines, Record.from_line, _NO_RECORD)
 
 
-def read_lines(path: Path, lines: Iterable[str], read_one: Callable[[str], T], refusal: str) -> list[T]:
+def read_lines[T](path: Path, lines: Iterable[str], read_one: Callable[[str], T], refusal: str) -> list[T]:
     """Parse each line with `read_one`. Raises UnreadableRun, formatted from `refusal`, at the first bad line."""
     parsed = []
     for number, line in enumerate(lines, 1):
@@ -263,7 +261,7 @@ def write_document(path: Path, document: Mapping[str, Any]) -> None:
     files.replace(path, text + "\n")
 
 
-def read_model(path: Path, model: type[T]) -> T | None:
+def read_model[T](path: Path, model: type[T]) -> T | None:
     """Read and validate a JSON file of a run. Return None if the file does not exist.
 
     Raises UnreadableRun if it is invalid or its version is above VERSION.

@@ -56,7 +56,7 @@ def decode(fields: dict[str, Any]) -> Any:
     args = fields["args"]
     try:
         return _render(code, args)
-    except (LookupError, TypeError, ValueError, ArithmeticError, AttributeError):
+    except LookupError, TypeError, ValueError, ArithmeticError, AttributeError:
         return f"{code} {args}" if args else code
 
 

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from itertools import starmap
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from comun import files, formats
 from comun.errors import SuiteError
@@ -19,8 +19,6 @@ from comun.reasons import describe_error
 from experimento.runs import records
 from experimento.runs.models import TrailLine
 from experimento.runs.validation import WrongShape, validate
-
-T = TypeVar("T")
 
 TRAILS = "trails.jsonl"
 _NO_TRAIL = N_("{path}, línea {number}: no es un recorrido ({why})")
@@ -166,7 +164,7 @@ def read_end_bounds(run: Path) -> dict[str, EndBounds]:
     return {check_id: bounds for check_id, bounds in _read_by_id(run, _parse_end).items() if bounds}
 
 
-def _read_by_id(run: Path, parse: Callable[[str], tuple[str, T]]) -> dict[str, T]:
+def _read_by_id[T](run: Path, parse: Callable[[str], tuple[str, T]]) -> dict[str, T]:
     path = run / TRAILS
     try:
         with records.refuse_if_too_large(path):

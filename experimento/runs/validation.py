@@ -5,7 +5,7 @@ pydantic is imported on first use, so commands that read no run do not pay for i
 
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Annotated, Any, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 from comun.checks import LATEST
 from comun.i18n.language import _
@@ -13,7 +13,6 @@ from comun.i18n.language import _
 if TYPE_CHECKING:
     from pydantic import TypeAdapter
 
-T = TypeVar("T")
 _MODEL_FACTOR = 6  # bytes of memory for each byte of JSON; the models of a proof take about half of that
 
 
@@ -37,7 +36,7 @@ Number = Annotated[float, _Schema(gt=-LATEST, lt=LATEST, allow_inf_nan=False)]
 # Any constraint makes pydantic reject lone surrogates, which JSON can express but UTF-8 cannot encode.
 Text = Annotated[str, _Schema(min_length=0)]
 # For a field whose readers accept any value.
-Unchecked = Annotated[T, _Schema(type="any")]
+type Unchecked[T] = Annotated[T, _Schema(type="any")]
 
 
 def check_memory_for_models(json_size: int) -> None:
@@ -45,7 +44,7 @@ def check_memory_for_models(json_size: int) -> None:
     bytes(_MODEL_FACTOR * json_size)  # a large block is only reserved, and never touched
 
 
-def validate(value: object, model: type[T], name: str = "") -> T:
+def validate[T](value: object, model: type[T], name: str = "") -> T:
     """Check `value` strictly against `model` and return the same object.
 
     pydantic's copy is discarded, because it would lose unknown keys and the codes of `Message` strings.
@@ -59,7 +58,7 @@ def validate(value: object, model: type[T], name: str = "") -> T:
 
 
 @lru_cache
-def make_adapter(model: Any) -> "TypeAdapter[Any]":
+def make_adapter(model: Any) -> TypeAdapter[Any]:
     """Return the validator and serialiser of a model."""
     from pydantic import TypeAdapter  # noqa: PLC0415
 

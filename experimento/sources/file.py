@@ -124,7 +124,7 @@ class LogFile:
             idlest.close()
         return [self._make_gap(self._until)] if has_skipped_file or current.starts_in_line else []
 
-    def _read_file(self, file: "_OpenFile", gaps: list[Gap]) -> list[Entry]:
+    def _read_file(self, file: _OpenFile, gaps: list[Gap]) -> list[Entry]:
         """Return a file's new lines, and add its gaps. Raises OSError."""
         data = file.read_new_bytes()
         if data is None:  # it was emptied or rewritten, with whatever it had gained since the last reading
@@ -158,7 +158,7 @@ class LogFile:
             gaps += self._give_up_line(file)
         return entries
 
-    def _drop_copies(self, entries: list[Entry], file: "_OpenFile", *, is_block: bool) -> list[Entry]:
+    def _drop_copies(self, entries: list[Entry], file: _OpenFile, *, is_block: bool) -> list[Entry]:
         """Return the first lines of a file that has started anew, without those that may be old."""
         texts = [entry.text for entry in entries]
         # A rotation by renaming copies nothing, as a rule. Its next line counts even if it repeats the last one.
@@ -172,7 +172,7 @@ class LogFile:
         pairs = zip(entries, are_known, strict=True)
         return [line for line, is_known in pairs if line.latest > file.may_repeat_until or not is_known]
 
-    def _give_up_line(self, file: "_OpenFile") -> list[Gap]:
+    def _give_up_line(self, file: _OpenFile) -> list[Gap]:
         """Return a gap for the unfinished line of a file that is gone, since nothing will show whether it was whole."""
         line = file.lines.unfinished
         if line is None or self._is_repeated(line, file):
@@ -180,7 +180,7 @@ class LogFile:
         self._known.add([line.text])
         return [self._make_gap(line.earliest)]
 
-    def _is_repeated(self, line: Entry, file: "_OpenFile") -> bool:
+    def _is_repeated(self, line: Entry, file: _OpenFile) -> bool:
         return line.latest <= file.may_repeat_until and not file.follows_rename and self._known.find([line.text])[0]
 
     def _get_unfinished(self) -> Entry | None:

@@ -11,7 +11,7 @@ from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from urllib.request import url2pathname
 
@@ -24,7 +24,6 @@ from experimento.sources.effects import Effects, EffectSource
 
 Row = tuple[Any, ...]
 _Form = Callable[[str], str | bytes]  # spells a UUID
-_Result = TypeVar("_Result")
 
 TIMEOUT = 60.0  # seconds for one reading
 _ATTEMPTS = 6  # at a reading without locks
@@ -193,9 +192,9 @@ def split_into_batches(ids: Collection[Any]) -> list[list[Any]]:
     return [sorted_ids[start : start + _BATCH_SIZE] for start in range(0, len(sorted_ids), _BATCH_SIZE)]
 
 
-def read_database(
-    database: str, folder: Path, read: Callable[[Any], _Result], *, during_load: bool = False, timeout: float = TIMEOUT
-) -> _Result:
+def read_database[Result](
+    database: str, folder: Path, read: Callable[[Any], Result], *, during_load: bool = False, timeout: float = TIMEOUT
+) -> Result:
     """Call `read` with an SQLAlchemy connection. An SQLite path is relative to `folder`.
 
     With `during_load`, SQLite is read without locks unless it is in WAL mode, so `read` may see half of a commit.
@@ -203,7 +202,7 @@ def read_database(
     """
     url = _resolve_url(database, folder, during_load=during_load)
     deadline = time.monotonic() + timeout
-    result = Future[_Result]()
+    result = Future[Result]()
 
     def work() -> None:
         try:

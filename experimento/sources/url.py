@@ -32,7 +32,7 @@ def make_url_witness(
     url: str,
     is_there: Callable[[bytes], bool],
     headers: Mapping[str, str] | None = None,
-    get_all: "Callable[[Sequence[str]], list[Response]] | None" = None,
+    get_all: Callable[[Sequence[str]], list[Response]] | None = None,
     *,
     respells: bool = True,
 ) -> Callable[[Collection[str]], Effects]:
@@ -44,7 +44,7 @@ def make_url_witness(
     confirmed = set[str]()  # effects are permanent, so confirmed ids are not fetched again
     used_forms = set[Form]()  # spellings of UUIDs in which the witness has confirmed a request
 
-    def fetch(ids: Collection[str]) -> "dict[str, Response]":
+    def fetch(ids: Collection[str]) -> dict[str, Response]:
         from comun.http.client import fetch_all  # noqa: PLC0415 aiohttp takes a tenth of a second
         from comun.http.errors import HttpError  # noqa: PLC0415
 
@@ -59,11 +59,11 @@ def make_url_witness(
             raise StoreUnavailable(_("El testigo no contesta: {why}.", why=exc)) from None
         return dict(zip(ids, responses, strict=True))
 
-    def confirms(response: "Response") -> bool:
+    def confirms(response: Response) -> bool:
         is_readable = response.status == HTTPStatus.OK and not response.unread and not response.diverted
         return is_readable and is_there(response.body)
 
-    def retry_other_spellings(responses: "dict[str, Response]") -> None:
+    def retry_other_spellings(responses: dict[str, Response]) -> None:
         """Retry the unconfirmed UUIDs in other spellings, and keep the responses for the spellings in use."""
         missing = [request for request, response in responses.items() if as_uuid(request) and not confirms(response)]
         for form in TEXT_FORMS:
@@ -113,13 +113,13 @@ def _make_random_id() -> str:
     return str(uuid.uuid4())
 
 
-def _is_page(response: "Response") -> bool:
+def _is_page(response: Response) -> bool:
     if _is_json(response.body):
         return False
     return "html" in response.headers.get("Content-Type", "") or bool(_HTML.match(response.body))
 
 
-def _explain_ambiguity(response: "Response") -> str:
+def _explain_ambiguity(response: Response) -> str:
     """Return why a non-confirming response is ambiguous; empty if it clearly denies the effect."""
     if response.diverted or HTTPStatus.MULTIPLE_CHOICES <= response.status < HTTPStatus.BAD_REQUEST:
         return _("redirige a otra página, quizá de inicio de sesión; revise «url», «token» y «headers»")

@@ -5,7 +5,7 @@ second; `scipy.stats` is avoided because it would take as long again.
 """
 
 from math import ceil, hypot, inf, log
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -76,7 +76,7 @@ def runs_p_value(total: int, failures: int, runs: int) -> float:
     """
     from scipy.special import gammaln  # noqa: PLC0415
 
-    def log_combinations(size: ArrayLike, chosen: ArrayLike) -> Floats:  # logarithm of the binomial coefficient
+    def log_combinations(size: Any, chosen: Any) -> Floats:  # logarithm of the binomial coefficient
         return np.asarray(
             gammaln(np.add(size, 1)) - gammaln(np.add(chosen, 1)) - gammaln(np.subtract(size, chosen) + 1)
         )

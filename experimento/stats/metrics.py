@@ -172,7 +172,7 @@ class Metric(StrEnum):
         kind_with_unit=MetricKind.RATE,
     )
 
-    def __new__(cls, *columns: object) -> "Metric":
+    def __new__(cls, *columns: object) -> Metric:
         spec = MetricSpec._make(columns)
         member = str.__new__(cls, spec.code)
         member._value_ = spec.code

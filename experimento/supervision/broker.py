@@ -216,7 +216,7 @@ def _load_identity(path: Path) -> dict[str, str]:
     """
     try:
         saved = dict(files.read_json(path))
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         saved = {}
     password = saved.get("password")
     server = saved.get("server")
@@ -285,7 +285,7 @@ def _find_wheel_binary() -> str | None:
 def _is_recent(binary: str) -> bool:
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=10, check=False).stdout
-    except (OSError, ValueError, subprocess.TimeoutExpired):
+    except OSError, ValueError, subprocess.TimeoutExpired:
         return False  # missing, built for another architecture, or not executable
     version = re.search(r"\bv=(\d+)\.(\d+)", output)
     return version is not None and (int(version[1]), int(version[2])) >= MIN_VERSION

@@ -84,5 +84,5 @@ def _walk_source(source: str) -> Iterator[ast.AST]:
     try:
         with warnings.catch_warnings(action="ignore"):
             return ast.walk(ast.parse(source))
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return iter(())

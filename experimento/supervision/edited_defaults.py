@@ -36,7 +36,7 @@ class EditedDefaults:
             if loaded.returncode:
                 return clean_lines(loaded.stderr), []
             edited = json.loads(loaded.stdout.splitlines()[-1])  # edited code may print too
-        except (subprocess.TimeoutExpired, ValueError, IndexError):  # the roles will name the line
+        except subprocess.TimeoutExpired, ValueError, IndexError:  # the roles will name the line
             return "", []
         names = [name for name, value in self._defaults.items() if edited.get(name) != value]
         if fixed := [name for name in names if not name.startswith(RELOADED)]:

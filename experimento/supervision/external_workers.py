@@ -91,7 +91,7 @@ def read_consumers(suite: Running) -> list[QueueConsumers]:
     """Return the consumers of each of the suite's queues; an empty list if the store is unreachable."""
     try:
         beats = heartbeat.read_beats(store.connect(suite.store))
-    except (ConfigurationError, StoreUnavailable):
+    except ConfigurationError, StoreUnavailable:
         return []
     return list_consumers(beats.values(), time.time(), suite.processes, read_write_refusal(suite))
 
@@ -100,7 +100,7 @@ def read_write_refusal(suite: Running) -> str:
     """Return the error code with which the store refuses writes; "" if it accepts them, or is unreachable."""
     try:
         return find_write_refusal(store.connect(suite.store))
-    except (ConfigurationError, StoreUnavailable):
+    except ConfigurationError, StoreUnavailable:
         return ""
 
 
@@ -108,7 +108,7 @@ def read_errors(suite: Running) -> list[role_errors.RoleError]:
     """Return the errors in the roles' code; none if the store is unreachable."""
     try:
         return role_errors.read_errors(store.connect(suite.store))
-    except (ConfigurationError, StoreUnavailable):
+    except ConfigurationError, StoreUnavailable:
         return []
 
 
@@ -116,7 +116,7 @@ def read_services(suite: Running) -> list[service_states.ServiceReport]:
     """Return the state of the user's services; none if the store is unreachable."""
     try:
         return service_states.read_services(store.connect(suite.store))
-    except (ConfigurationError, StoreUnavailable):
+    except ConfigurationError, StoreUnavailable:
         return []
 
 
@@ -147,5 +147,5 @@ def _read_beats(suite: Running) -> list[dict[str, Any]]:
         beats = heartbeat.read_beats(client).values()
         last_write = max((beat["beat"] for beat in beats), default=0.0)
         return [beat for beat in beats if heartbeat.is_running(beat, last_write)]
-    except (ConfigurationError, StoreUnavailable):
+    except ConfigurationError, StoreUnavailable:
         return []

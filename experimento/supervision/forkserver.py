@@ -78,7 +78,7 @@ class ForkServer:
         """Start the fork server, which preloads `modules`. Like `start`, this must run in the main thread."""
         try:
             os.close(os.pidfd_open(os.getpid()))
-        except (AttributeError, OSError):  # `_watch_exit` needs pidfd_open: Linux 5.3+ and Python support
+        except AttributeError, OSError:  # `_watch_exit` needs pidfd_open: Linux 5.3+ and Python support
             return
         client_end, server_end = socket.socketpair(
             socket.AF_UNIX, socket.SOCK_SEQPACKET
@@ -107,7 +107,7 @@ class ForkServer:
         directory: Path | None = None,
         environment: Mapping[str, str] | None = None,
         stdout: int | None = None,
-    ) -> "Process | ForkedProcess":
+    ) -> Process | ForkedProcess:
         """Start a program in its own session. Raises OSError.
 
         `output` is the descriptor for stderr and, by default, for `stdout`; `kept` is inherited. On Linux, the kernel
@@ -143,7 +143,7 @@ class ForkServer:
 
     async def _fork(
         self, argv: Sequence[str], streams: _Streams, lock: int, death_signal: signal.Signals
-    ) -> "ForkedProcess | None":
+    ) -> ForkedProcess | None:
         """Request a fork that runs `python -m …`. Return None if the server is unavailable; a hung server is killed."""
         if self._channel is None or self._process is None:
             return None

@@ -50,7 +50,7 @@ def _describe_replaced_app(file: str, name: str, library: str) -> str:
     )
 
 
-def _list_shadowed_routes(app: "Flask") -> Iterator[tuple[str, str]]:
+def _list_shadowed_routes(app: Flask) -> Iterator[tuple[str, str]]:
     """Yield the path and view of each route whose methods all belong to an earlier one, which Flask prefers."""
     taken_methods: dict[str, set[str]] = {}
     for rule in app.url_map.iter_rules():

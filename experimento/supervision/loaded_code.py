@@ -208,7 +208,7 @@ def describe_loaded_code(var_dir: Path, since: float, root: Path = ROOT) -> dict
     """Return the provenance's keys about the code of a run that began at `since` (epoch seconds); none if unknown."""
     try:
         processes = [ProcessCode(**fields) for fields in files.read_json(var_dir / STATE_FILE).values()]
-    except (OSError, ValueError, TypeError, AttributeError):
+    except OSError, ValueError, TypeError, AttributeError:
         return {}
     processes.sort(key=lambda process: process.started)  # of two edits of one file, the later one is shown
     versions = {version for process in processes for version in process.digests.items()}

@@ -69,7 +69,7 @@ def _is_same(recorded: Process) -> bool:
 def _holds_lock(process: psutil.Process, var_dir: Path) -> bool:
     try:
         return str((var_dir / LOCK).resolve()) in (file.path for file in process.open_files())
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return False
 
 

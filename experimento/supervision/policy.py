@@ -23,7 +23,7 @@ class Restarts(NamedTuple):
     row: int = 0  # consecutive crashes with the same cause
     reason: int | None = None  # that cause: the exit code, or None if it never became ready
 
-    def after(self, *, ready: float | None, code: int) -> "Restarts":
+    def after(self, *, ready: float | None, code: int) -> Restarts:
         """Return the history after one more exit with `code` (negative for a signal).
 
         `ready` is the number of seconds the process was ready, or None if it never was. An external kill of a ready

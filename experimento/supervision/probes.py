@@ -94,7 +94,7 @@ class Probes:
             connection.request("GET", "/health/live")
             # Until the API listens, macOS's AirPlay Receiver may answer on port 5000.
             return not connection.getresponse().getheader("Server", "").startswith("AirTunes")
-        except (OSError, http.client.HTTPException):
+        except OSError, http.client.HTTPException:
             return False
         finally:
             connection.close()

@@ -97,7 +97,7 @@ def read_broker_version(url: str) -> str | None:
             return RabbitQueues(url).version()
         with store.translate_errors():
             server: Any = store.connect(url).info("server")
-    except (StoreUnavailable, redis.RedisError):
+    except StoreUnavailable, redis.RedisError:
         return None
     name = server.get("server_name", "redis")
     return f"{name} {server.get(f'{name}_version') or server.get('redis_version')}"
@@ -159,7 +159,7 @@ def run_git(root: Path, *words: str) -> bytes:
         result = subprocess.run(
             command, capture_output=True, check=False, timeout=_GIT_TIMEOUT, env=get_bare_environment(), cwd=root
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return b""
     return result.stdout if result.returncode == 0 else b""
 

@@ -117,7 +117,7 @@ class Reloader:
             return str(exc)
         return ""
 
-    async def _watch_changes(self) -> AsyncGenerator[set[Path], None]:
+    async def _watch_changes(self) -> AsyncGenerator[set[Path]]:
         """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
         known: set[Path] | None = None
         files = self._files.keys() | self._fixed_files

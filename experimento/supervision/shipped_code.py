@@ -84,7 +84,7 @@ def read_source(path: Path) -> str:
 def _decode(content: bytes) -> str:
     try:
         return decode_source(content)
-    except (SyntaxError, ValueError, LookupError):  # Python may still accept it, if only a comment is not UTF-8
+    except SyntaxError, ValueError, LookupError:  # Python may still accept it, if only a comment is not UTF-8
         return re.sub(r"\r\n?", "\n", content.decode("utf-8-sig", errors="replace"))
 
 

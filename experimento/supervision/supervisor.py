@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from comun.config.settings import Settings
 from comun.i18n.figures import decimal
@@ -34,7 +34,6 @@ from experimento.supervision.running import Process, Running, publish, take_supe
 from experimento.supervision.service_watch import ServiceWatch
 from observatorio.panel.run_process import RunProcess
 
-T = TypeVar("T")
 READY_POLL = 0.05  # seconds between readiness probes
 HOLD_POLL = 0.05  # seconds between two checks that a fault still holds a process
 PROGRESS_POLL = 1.0  # seconds between progress polls
@@ -385,7 +384,7 @@ class Supervisor:
     def _list_missing(self) -> list[str]:
         return [child.spec.name for child in self._children if child.missing]
 
-    async def _probe(self, question: Callable[[], T], otherwise: T) -> T:
+    async def _probe[T](self, question: Callable[[], T], otherwise: T) -> T:
         """Run a probe in a thread. If it raises, for example on malformed data, report that once and return
         `otherwise`.
         """

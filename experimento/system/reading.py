@@ -48,10 +48,10 @@ class System:
     secrets: tuple[str, ...] = field(default=(), repr=False, compare=False)  # values of variables to hide in messages
     has_other_url: bool = field(default=False, compare=False)  # `--url` replaced the file's address
     written: WrittenFile = field(default_factory=WrittenFile, repr=False, compare=False)
-    _sessions: "list[Session]" = field(default_factory=list, init=False, repr=False, compare=False)
+    _sessions: list[Session] = field(default_factory=list, init=False, repr=False, compare=False)
 
     @property
-    def session(self) -> "Session":
+    def session(self) -> Session:
         """The login that this system's requests and witnesses share. It is opened on first use."""
         from experimento.system.request.session import Session  # noqa: PLC0415 aiohttp takes a tenth of a second
 
@@ -73,7 +73,7 @@ class System:
         return self.file.resolve().parent
 
     @property
-    def broker(self) -> "BrokerAddress":
+    def broker(self) -> BrokerAddress:
         """The application's broker with its settings; the URL is empty without `[app]`."""
         from comun.brokers.address import BrokerAddress, add_key_prefix  # noqa: PLC0415 kombu is slow to import
 
@@ -125,14 +125,14 @@ class System:
     def _masked_path(self) -> str:
         return mask(urlsplit(self.tables.put.url).path, self.secrets)
 
-    def with_headers(self, headers: Mapping[str, str]) -> "System":
+    def with_headers(self, headers: Mapping[str, str]) -> System:
         """Return a copy whose request has more headers. It shares this system's login."""
         put = self.tables.put.model_copy(update={"headers": {**self.tables.put.headers, **headers}})
         copy = replace(self, tables=self.tables.model_copy(update={"put": put}))
         copy._sessions.append(self.session)
         return copy
 
-    def at(self, url: str) -> "System":
+    def at(self, url: str) -> System:
         """Return a copy of the system with another request URL."""
         put = self.tables.put.model_copy(update={"url": url})
         return replace(self, tables=self.tables.model_copy(update={"put": put}), has_other_url=True)

@@ -58,12 +58,12 @@ def parse_shape(text: str) -> tuple[LoadSegment, ...]:
 
 def _parse_segment(text: str) -> LoadSegment:
     """Parse one step or ramp and its duration. Raises QuantityError."""
-    (first, last), seconds = quantities.pair(
+    rates, seconds = quantities.pair(
         " ".join(text.split()), " ", _parse_rates, partial(quantities.duration, high=LONGEST)
     )
     if not seconds:
         raise quantities.QuantityError(_("un tiempo, como 500ms, 30s o 2min"))
-    return LoadSegment(seconds, first, last)
+    return LoadSegment(seconds, *rates)
 
 
 def _parse_rates(text: str) -> tuple[float, float]:

@@ -140,7 +140,7 @@ class LoadClient:
         system: System,
         *,
         timeout: float,
-        lines: "asyncio.Queue[RequestTransport]",
+        lines: asyncio.Queue[RequestTransport],
         count: int,
         replaces_connections: bool = False,
         replaces_for_suite: bool = False,
@@ -420,7 +420,7 @@ def _is_client_limit(exc: Exception) -> bool:
     return isinstance(exc, ClientLimit) or is_exhausted(exc)
 
 
-def make_fifo_pool() -> "asyncio.Queue[RequestTransport]":
+def make_fifo_pool() -> asyncio.Queue[RequestTransport]:
     """Return a FIFO pool, which uses all connections evenly, like users with one connection each."""
     return asyncio.Queue()
 
@@ -441,6 +441,6 @@ def _awaits_reuse(transport: RequestTransport) -> bool:
     return isinstance(transport, HttpTransport) and transport.connection.awaits_reuse
 
 
-def make_lifo_pool() -> "asyncio.Queue[RequestTransport]":
+def make_lifo_pool() -> asyncio.Queue[RequestTransport]:
     """Return a LIFO pool, which opens only as many connections as are needed concurrently."""
     return _LifoPool()

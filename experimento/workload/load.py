@@ -246,7 +246,7 @@ class LoadGenerator:
             return None
         return [revisions.get(record._replace(user=None), record)._replace(user=record.user) for record in collected]
 
-    def _drain(self, thread: threading.Thread, tally: "DelayCounter", collect: Callable[[list[Record]], None]) -> bool:
+    def _drain(self, thread: threading.Thread, tally: DelayCounter, collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""
         running = thread.is_alive()
         # Compute the watermark before draining the queue. A request that completes in between is collected now and

@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import lru_cache
 from itertools import starmap
 from string import punctuation
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from urllib.parse import quote
 
 from comun.access import Environ
@@ -21,7 +21,6 @@ from comun.middleware import Wsgi
 from monitor.serving.threads import ThreadPool
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 Message = dict[str, Any]
 Receive = Callable[[], Awaitable[Message]]
 Send = Callable[[Message], Awaitable[None]]
@@ -223,7 +222,7 @@ class _Exchange:
         self._is_streaming = True
         return [self._start, body]
 
-    def _on_loop(self, coroutine: Coroutine[Any, Any, T]) -> T:
+    def _on_loop[T](self, coroutine: Coroutine[Any, Any, T]) -> T:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def _finish(self, outcome: list[Message] | Exception) -> None:

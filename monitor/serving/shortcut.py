@@ -158,7 +158,7 @@ class Shortcut:
                 case body, headers if type(body) is bytes and type(headers) is list and not self._trap.is_sprung:
                     return body, dispatch.start_response("200 OK", headers)
             self._turn_off("request_check")  # only Flask can make a response of anything else
-        except (Exception, _NeedsContext):  # noqa: BLE001, S110 Flask meets the same error, and handles it
+        except Exception, _NeedsContext:  # noqa: BLE001, S110 Flask meets the same error, and handles it
             pass
         finally:
             _cv_app.reset(app_token)

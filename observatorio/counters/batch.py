@@ -39,7 +39,7 @@ def aggregate_batch(checks: Sequence[Check], deadline: float) -> Aggregate:
 
 def _count_durations(trails: Sequence[tuple[int, ...]], result: Aggregate, deadline: int) -> None:
     columns = list(zip(*trails, strict=True))
-    durations = list(map(sub, columns[-1], columns[0]))
+    durations = list(map(sub, columns[-1], columns[0], strict=True))
     for start in [start for start, duration in zip(columns[0], durations, strict=True) if duration > deadline]:
         result.buckets[start // 1_000_000][Count.LATE] += 1
         result.totals["late"] += 1
@@ -49,7 +49,7 @@ def _count_durations(trails: Sequence[tuple[int, ...]], result: Aggregate, deadl
         result.totals[f"check:{bin_}"] += count
     result.totals["check:us"] += max(0, sum(durations))
     for leg, (before, after) in enumerate(pairwise(columns)):
-        durations = list(map(sub, after, before))
+        durations = list(map(sub, after, before, strict=True))
         hop = int(LEGS[leg])
         for (minute, bucket), count in _count_by_period_and_bucket(columns[-1], 60_000_000, durations).items():
             result.legs[minute][leg * BUCKETS + bucket] += count

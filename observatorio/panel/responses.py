@@ -1,7 +1,7 @@
 """The types of the API's JSON bodies. mypy checks the code that builds them, and `schemas` describes them."""
 
 from collections.abc import Callable
-from typing import Annotated, Literal, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Literal, NotRequired, TypedDict
 
 from comun import run_names
 from comun.causes import CauseJson
@@ -10,7 +10,6 @@ from comun.json_types import Amount, Count, Keywords, Ratio
 from comun.messages import Status
 from observatorio.watch.incidents import IncidentJson, Reliability
 
-T = TypeVar("T")
 MICROSECONDS = "([0-2][0-9a-f]{2}|3([0-9a-d][0-9a-f]|e[0-7]))"  # 0 to 999, see comun/ids.py
 UUID_PATTERN = f"^[0-9a-f]{{8}}-[0-9a-f]{{4}}-[78]{MICROSECONDS}-[89ab][0-9a-f]{{3}}-[0-9a-f]{{12}}$"
 ID_DESCRIPTION = N_("un UUID versión 7, o versión 8 si la consulta es de un destino con nombre")
@@ -35,7 +34,7 @@ DESCRIPTIONS: dict[type, str] = {  # untranslated
 }
 
 
-def _described(text: str) -> Callable[[type[T]], type[T]]:
+def _described[T](text: str) -> Callable[[type[T]], type[T]]:
     def describe(body: type[T]) -> type[T]:
         DESCRIPTIONS[body] = text
         return body

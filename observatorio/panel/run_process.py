@@ -80,7 +80,7 @@ class RunProcess:
         """Return the progress of the most recent run, or None if the panel has never started one."""
         try:
             record: dict[str, Any] = files.read_state(self._folder / "started.json")
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
         folder = self._read_run_folder()
         is_over = not self._is_held()
@@ -163,7 +163,7 @@ class RunProcess:
             raise RunRefused(_("Se están traduciendo otros informes; vuelva a cargar la página."))
         try:
             return _capture(python_command("experimento.reports.translation", str(folder.resolve()))).stdout or None
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             return None
         finally:
             self._translating.release()

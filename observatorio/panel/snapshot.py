@@ -94,7 +94,9 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
         "watched_since": _Field([store.WATCHED_SINCE], Pipeline.get, decode_second),
         "legs": _Field([minute, minute - 1], queue_legs_read, _sum_legs),
         "chunks": _Field(
-            chunks, queue_chunk_read, lambda *reply: dict(zip(chunks, map(unpack_chunk, reply, levels), strict=True))
+            chunks,
+            queue_chunk_read,
+            lambda *reply: dict(zip(chunks, map(unpack_chunk, reply, levels, strict=True), strict=True)),
         ),
     }
 

@@ -7,12 +7,9 @@ import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager
-from typing import ParamSpec, TypeVar
 
 from comun.descriptors import raise_socket_limit
 
-P = ParamSpec("P")
-T = TypeVar("T")
 MAX_PROBES = 2_048  # concurrent probes in one process
 TICK = 0.05  # seconds between measurements of the loop's lag; a shorter lag is ignored
 
@@ -27,7 +24,7 @@ class DaemonThreads(ThreadPoolExecutor):
     In a pool, a few hanging calls or DNS lookups would delay all others, and the process could not exit.
     """
 
-    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+    def submit[**P, T](self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Start the call. Raises NoThreadError."""
         future = Future[T]()
         future.set_running_or_notify_cancel()

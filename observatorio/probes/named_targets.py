@@ -50,7 +50,7 @@ class NamedTargets:
         self._adopt(self._source.current())
 
     @classmethod
-    def make_or_exit(cls, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> "NamedTargets":
+    def make_or_exit(cls, targets: Iterable[Target], client: redis.Redis, settings: Settings) -> NamedTargets:
         """Set up the probes, or exit with a one-line message."""
         with exit_if_misconfigured():
             return cls(targets, client, settings)

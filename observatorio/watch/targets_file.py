@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import cache
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING, Generic, TypeVar
+from typing import TYPE_CHECKING
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
@@ -30,13 +30,12 @@ if TYPE_CHECKING:
     from observatorio.watch.target_table import TargetsFile
 
 log = logging.getLogger(__name__)
-T = TypeVar("T")
 ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
 SHORT_READ = 0.25  # seconds for which a process waits for an edit to be parsed, before it goes on without it
 _NAME_LINE = re.compile(r"""^[ \t]*name[ \t]*=[ \t]*["']([^"'\s]+)""", re.MULTILINE)
 
 
-class _FollowedFile(Generic[T]):
+class _FollowedFile[T]:
     """The parsed content of a file. The first use after the file is replaced starts a thread that parses it again.
 
     No thread runs otherwise, so it also works in the children of a prefork pool.
@@ -160,7 +159,7 @@ def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.
     return _parse(toml_reader.read(path), path, lookup).load_targets(timeout, deadline)
 
 
-def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> "TargetsFile":
+def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> TargetsFile:
     from observatorio.watch.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
 
     return TargetsFile(text, path, lookup)

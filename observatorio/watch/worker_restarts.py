@@ -70,7 +70,7 @@ def read_send_time(raw: str | None) -> int | None:
         args, _, _ = json.loads(base64.b64decode(envelope["body"]))
         check_id, _, *times = args[-1][0]
         last = times[-1] if times else requested_at(parse_id(check_id))
-    except (ValueError, KeyError, IndexError, TypeError, RecursionError, binascii.Error, MalformedMessage):
+    except ValueError, KeyError, IndexError, TypeError, RecursionError, binascii.Error, MalformedMessage:
         return None
     return last if type(last) is int else None
 

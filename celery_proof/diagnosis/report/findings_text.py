@@ -88,7 +88,7 @@ def build_findings(report: DiagnosisReport, findings: Sequence[RankedFinding], *
     ]
 
 
-def _build_list(title: Text, writers: Sequence["_FindingWriter"], notes: Sequence[Item]) -> Section:
+def _build_list(title: Text, writers: Sequence[_FindingWriter], notes: Sequence[Item]) -> Section:
     """Return findings and then notes under a title: as subsections on the page, and as bullets in the text formats."""
     sections = [writer.build_section() for writer in writers]
     sections += [Section(note.text, [Bullets(note.children)], note.tone) for note in notes]

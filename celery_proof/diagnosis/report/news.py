@@ -46,7 +46,7 @@ def list_news(before: DiagnosisReport, report: DiagnosisReport, findings: Sequen
     return lines
 
 
-def _list_fixed(old_findings: Sequence[RankedFinding], present: "_Search", gone_effects: set[str]) -> Iterator[Text]:
+def _list_fixed(old_findings: Sequence[RankedFinding], present: _Search, gone_effects: set[str]) -> Iterator[Text]:
     """Yield a line such as "Fixed: early acknowledgement · store.charge" for each earlier finding that improved."""
     for finding in old_findings:
         label = _name_progress(finding, present)
@@ -74,7 +74,7 @@ def _can_recur(harm: Harm, gone_effects: set[str]) -> bool:
     return bool(_name_effects(harm.effects) - gone_effects)
 
 
-def _name_progress(finding: RankedFinding, present: "_Search") -> str:
+def _name_progress(finding: RankedFinding, present: _Search) -> str:
     """Return "Fixed", "No longer high" or "Partly fixed" for an earlier finding; "" if it has not improved."""
     if present.rules_out_all(finding, lowest=Severity.LOW):
         return _("Corregido")
@@ -88,7 +88,7 @@ def _name_progress(finding: RankedFinding, present: "_Search") -> str:
     return ""
 
 
-def _are_only_doubts_gone(finding: RankedFinding, present: "_Search") -> bool:
+def _are_only_doubts_gone(finding: RankedFinding, present: _Search) -> bool:
     """Return whether all that is gone of a finding was undecided. Nothing then shows that there was harm to fix."""
     if finding.risks:  # a setting has changed
         return False
@@ -99,7 +99,7 @@ def _are_only_doubts_gone(finding: RankedFinding, present: "_Search") -> bool:
     return all(harm.kind is HarmKind.UNDECIDED for harm in gone_harms)
 
 
-def _list_new(findings: Sequence[RankedFinding], past: "_Search", report: DiagnosisReport) -> Iterator[Text]:
+def _list_new(findings: Sequence[RankedFinding], past: _Search, report: DiagnosisReport) -> Iterator[Text]:
     """Yield "New: 1. a retry repeats an effect: `store.charge`" for each finding that the earlier report rules out.
 
     A finding is "Partly new" if a new harm has joined an older one, or one whose fault was not tried then.

@@ -110,12 +110,12 @@ class Claims:
         writes = list_writes(effect)
         return bool(writes) and not effect.unread and all(map(is_undone, writes))
 
-    def list_held_locks(self, usual: "Claims") -> list[Effect]:
+    def list_held_locks(self, usual: Claims) -> list[Effect]:
         """Return the keys that are still there, although the `usual` work releases them."""
         lock_sites = {lock.site for lock in usual.lock_operations}
         return [key for key in self.standing_keys if key.site in lock_sites]
 
-    def list_claim_stamps(self, usual: "Claims") -> list[Write]:
+    def list_claim_stamps(self, usual: Claims) -> list[Write]:
         """Return the times that date the claims which still stand: `since` in `SET state = 'running', since = now`."""
         released = {(write.effect.site, write.name) for write in usual.writes if usual.is_released(write)}
         claims = [write for write in self.standing if (write.effect.site, write.name) in released]

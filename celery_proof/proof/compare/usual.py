@@ -189,7 +189,7 @@ class UsualRequest:
         return calls
 
     @cached_property
-    def with_one_copy(self) -> "UsualRequest":
+    def with_one_copy(self) -> UsualRequest:
         """The request as it would be if it published the tasks with `equal_calls` only once."""
         if not self.equal_calls:
             return self

@@ -12,13 +12,10 @@ from collections import Counter
 from collections.abc import Hashable, Mapping, Sequence
 from difflib import SequenceMatcher
 from itertools import pairwise
-from typing import TypeVar
 
 from celery_accounting.effects.record import Effect, RowChange
 from celery_proof.proof.model.evidence import Observation
 from celery_proof.proof.model.recording import WEB, OwnedEffect, Recording
-
-_T = TypeVar("_T")
 
 
 def list_variants(baseline: Recording, controls: Sequence[Observation]) -> list[Recording]:
@@ -38,7 +35,7 @@ def list_variants(baseline: Recording, controls: Sequence[Observation]) -> list[
     return [baseline._replace(effects=effects) for effects in distinct]
 
 
-def _varies_by_itself(usual: _T, samples: Sequence[_T]) -> bool:
+def _varies_by_itself[T](usual: T, samples: Sequence[T]) -> bool:
     """Return whether a value that two requests had agreed on gave way to an unusual one, with no fault in between.
 
     The controls follow the trials, so it is not enough that they differ from the baseline. If that has 0:
@@ -57,7 +54,7 @@ def _varies_by_itself(usual: _T, samples: Sequence[_T]) -> bool:
     return False
 
 
-def _vary_value(usual: _T, samples: Sequence[_T]) -> Sequence[_T]:
+def _vary_value[T](usual: T, samples: Sequence[T]) -> Sequence[T]:
     """Return a value as each variant has it. The other `_vary` functions do the same for larger parts."""
     return samples if _varies_by_itself(usual, samples) else [usual] * len(samples)
 
@@ -96,11 +93,11 @@ def _vary_row(usual: RowChange, samples: Sequence[RowChange]) -> list[RowChange]
     ]
 
 
-def _vary_fields(
-    usual: Mapping[str, _T], samples: Sequence[Mapping[str, _T]], names: Sequence[str] = ()
-) -> list[dict[str, _T]]:
+def _vary_fields[T](
+    usual: Mapping[str, T], samples: Sequence[Mapping[str, T]], names: Sequence[str] = ()
+) -> list[dict[str, T]]:
     """Return the fields of each variant. Only those in `names` are kept, by default the usual ones."""
-    variants: list[dict[str, _T]] = [{} for _sample in samples]
+    variants: list[dict[str, T]] = [{} for _sample in samples]
     for name in names or usual:
         values = _vary_value(usual.get(name), [sample.get(name) for sample in samples])
         for variant, value in zip(variants, values, strict=True):
@@ -135,7 +132,7 @@ def _align_words(usual: Sequence[str], words: Sequence[str]) -> list[list[str]]:
     return phrases
 
 
-def _select_samples(key: Hashable, controls: Sequence[Mapping[Hashable, _T]]) -> list[_T]:
+def _select_samples[T](key: Hashable, controls: Sequence[Mapping[Hashable, T]]) -> list[T]:
     """Return each control's counterpart of an effect or a row, or none at all if some control lacks it."""
     if all(key in control for control in controls):
         return [control[key] for control in controls]
@@ -160,13 +157,13 @@ def _index_rows(effect: Effect) -> dict[Hashable, RowChange]:
     return _index_from_end(rows, [(row.table, row.before is None, row.after is None) for row in rows])
 
 
-def _index_from_end(items: Sequence[_T], groups: Sequence[Hashable]) -> dict[Hashable, _T]:
+def _index_from_end[T](items: Sequence[T], groups: Sequence[Hashable]) -> dict[Hashable, T]:
     """Return the items in order, by their group and by how many of that group follow them.
 
     So the last turns of two loops match. In a loop over a growing table, those have the request's own row.
     """
     following = Counter(groups)
-    indexed: dict[Hashable, _T] = {}
+    indexed: dict[Hashable, T] = {}
     for item, group in zip(items, groups, strict=True):
         following[group] -= 1
         indexed[group, following[group]] = item

@@ -213,7 +213,7 @@ class Remainder(NamedTuple):
     def longest_expiry(self) -> float:
         return max((lock.expiry for lock in self.locks), default=0.0)
 
-    def needs_further_tick(self, earlier: "Remainder", interval: float) -> bool:
+    def needs_further_tick(self, earlier: Remainder, interval: float) -> bool:
         """Return whether a lock turned the last tick away, and will not stop a later one.
 
         Either the lock expires, or the tick that it turned away has deleted it in a `finally`.

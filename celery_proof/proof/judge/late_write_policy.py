@@ -37,7 +37,7 @@ class _CellWrite(NamedTuple):
     name: str  # the same in every request: `jobs.state`, or a masked key or file
     value: Value
 
-    def differs_from(self, other: "_CellWrite") -> bool:
+    def differs_from(self, other: _CellWrite) -> bool:
         """A stale `updated_at` in place of the present time loses nothing. An empty `finished_at` does."""
         if not self.value and self.effect.kind is EffectKind.SQL:
             return NULL in other.value

@@ -49,7 +49,7 @@ class Analysis:
     handling: Handling = field(default_factory=Handling)
     excused: Sequence[ExcusedEffect] = ()  # the differences that a rule has taken out of `differences`
     excused_names: Collection[str] = ()  # the targets and the `table.column`s whose repeats are all excused
-    rerun: "Analysis | None" = None  # the same request, after its task ran once more
+    rerun: Analysis | None = None  # the same request, after its task ran once more
     repeats_in_sequence: bool = False  # a second run repeats some effect even without an overlap
     is_failed_by_sweeper: bool = False  # as in `Share`
     is_closed_by_sweeper: bool = False
@@ -190,7 +190,7 @@ class TrialVerdict:
     others: Mapping[str, HarmKind] = field(default_factory=dict)  # the independent tasks that it also hit, by name
     left: Sequence[OwnedEffect] = ()  # what stays of the work that an error left unfinished
     stray_files: Sequence[OwnedEffect] | None = None  # None unless it got no response and left nothing else
-    worst_case: "TrialVerdict | None" = None  # without the rules of `doubts`, if one of them applies
+    worst_case: TrialVerdict | None = None  # without the rules of `doubts`, if one of them applies
     excused: Sequence[ExcusedEffect] = ()
     doubt_rating: Rating = UNRATED  # as in `CrashRow`
     repeats_in_sequence: bool = False

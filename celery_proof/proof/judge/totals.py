@@ -82,7 +82,7 @@ def _list_final_values(name: str, effects: Sequence[OwnedEffect]) -> list[Sequen
 
 
 def _are_all_equal(values: Sequence[Sequence[str]], others: Sequence[Sequence[str]]) -> bool:
-    return len(values) == len(others) and all(map(are_equal, values, others))
+    return len(values) == len(others) and all(map(are_equal, values, others, strict=True))
 
 
 def is_split_total(repeat: EffectDifference, analysis: Analysis) -> bool:

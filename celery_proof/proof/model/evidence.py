@@ -109,7 +109,7 @@ class RequestState:
     others: Sequence[Branch] = ()  # the branches that were not crashed
     is_sibling: bool = False  # the crashed task does not carry the request's id, so its ending ignores the witnesses
 
-    def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> "RequestState":
+    def add_branches(self, crash: Crash, branches: Sequence[Branch]) -> RequestState:
         """Return this evidence with the ending of the crashed branch, and the remaining branches as `others`.
 
         `self` describes the first branch, which carries the request's id.

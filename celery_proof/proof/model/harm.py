@@ -83,7 +83,7 @@ class HarmKind(Enum):
         self.finding_outcome = finding.value if finding else ""
 
     @classmethod
-    def of(cls, finding: Finding) -> "HarmKind":
+    def of(cls, finding: Finding) -> HarmKind:
         """Return the kind of a finding that was stored, or that an account made."""
         kinds = [kind for kind, cause in LOSSES_AFTER_ERROR.items() if cause is finding.diagnosis]
         kinds += [kind for kind in cls if kind.finding_outcome == finding.outcome]

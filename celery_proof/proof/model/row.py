@@ -175,7 +175,7 @@ class CrashRow:
     excused: tuple[ExcusedEffect, ...] = ()
     expired_keys: tuple[ExpiredKey, ...] = ()  # the agent removed them
     kept_keys: tuple[ExpiredKey, ...] = ()  # it could not do so safely, and the result depends on that
-    worst_case: "CrashRow | None" = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
+    worst_case: CrashRow | None = None  # the row if its doubts are harm, which an `[[accept]]` table may cover
     doubt_rating: Rating = UNRATED  # of the worst that it may hide, if it is undecided
     needs_result: bool = False  # False in a stored row whose release left some doubts out of the verdict
     overlap: OverlapResult | None = None

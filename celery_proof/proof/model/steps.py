@@ -21,7 +21,7 @@ class RunShape(NamedTuple):
     continues_canvas: bool  # after its body, it publishes the next step of a chain or the body of a chord
 
     @classmethod
-    def of(cls, run: Delivery, events: Sequence[Event]) -> "RunShape":
+    def of(cls, run: Delivery, events: Sequence[Event]) -> RunShape:
         """Return the shape of a started delivery. `events` are all its request's events."""
         run_events = _select_run_events(run, events)
         has_returned = run.end is not None and run.end.kind == Kind.FINISHED and not run.end.detail
@@ -85,7 +85,7 @@ class CrashStep(StrEnum):
     # The task resumes from its start, and runs until it ends or a deploy kills it.
     RUNNING = StepSpec("running", N_("en ejecución"), pause.STARTED, lambda _run: 70)
 
-    def __new__(cls, *columns: object) -> "CrashStep":
+    def __new__(cls, *columns: object) -> CrashStep:
         spec = StepSpec._make(columns)
         member = str.__new__(cls, spec.code)
         member._value_ = spec.code

@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
 from functools import cache
-from typing import TypeVar
 
 from celery_accounting.effects.record import Effect, Operation
 from celery_accounting.event import Event, Kind
@@ -29,7 +28,6 @@ from experimento.journal.worker_records import list_beat_processes
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which no further task is expected
-_T = TypeVar("_T")
 
 
 class EffectWatcher:
@@ -282,7 +280,7 @@ def suggests_relay(operations: Iterable[Operation]) -> bool:
     return any(Guess.OUTBOX.fits(effect.target) for effect in list_effects(operations))
 
 
-def _reuse_until_news(probe: Probe, compute: Callable[[], _T]) -> Callable[[], _T]:
+def _reuse_until_news[T](probe: Probe, compute: Callable[[], T]) -> Callable[[], T]:
     """Return a function that calls `compute` again only if the probe has read something since. Most polls have not."""
     compute_once = cache(lambda _records: compute())
     return lambda: compute_once(len(probe.operations) + len(probe.new_events))

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from celery_accounting.event import Kind
 from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
@@ -64,7 +64,6 @@ _SLOW_FAILURE = 120.0  # seconds; a first request that takes longer to fail, as 
 _MAX_FAILURES = 2  # the application counts as broken after this many requests go wrong for no known reason
 _RETRY_INTERVAL = 0.5  # seconds between two requests to a web server that is starting
 _Predictor = Callable[[UsualRequest], UsualRequest]  # as `ProofRequest.add_predictions`
-_T = TypeVar("_T")
 
 
 class CrashPlan(NamedTuple):
@@ -174,7 +173,7 @@ class Follower:
         task_points = self._plan_task_crashes(baselines[-1].probe)
         return CrashPlan(baseline_row, web_points + task_points)
 
-    def run_request(self, send: Callable[[Probe], _T]) -> _T:
+    def run_request[T](self, send: Callable[[Probe], T]) -> T:
         """Return what `send` returns for a new probe. After a short rate limit, wait and call it again.
 
         Raises LockedOut, and from then on sends nothing more.

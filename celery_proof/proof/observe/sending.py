@@ -60,7 +60,7 @@ class Reply:
         self._step_refusal = system.session.refusal if record.code is None else None
 
     @classmethod
-    def fetch(cls, system: System, values: Mapping[str, str] = {}, request_id: str = "") -> "Reply":
+    def fetch(cls, system: System, values: Mapping[str, str] = {}, request_id: str = "") -> Reply:
         """Send the experiment file's request, and wait for its response. Raises LockedOut if it cannot log in.
 
         `values` are those of `prepare_request`, if it has run. A `request_id` replaces theirs, except in arguments.
@@ -97,7 +97,7 @@ class Reply:
             return self._record.outcome is RequestOutcome.ACCEPTED
         return is_accepting(self._record.code, self._tables.request)
 
-    def describe_failure(self, usual: "Reply") -> str:
+    def describe_failure(self, usual: Reply) -> str:
         """Return the error that the client got; "" after a success. A form may show its error with status 200."""
         has_new_error = self._shows_error() and not usual._shows_error()
         is_form_again = self._record.code == HTTPStatus.OK and usual._record.code in _REDIRECTS

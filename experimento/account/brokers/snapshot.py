@@ -197,7 +197,7 @@ def _parse_task_ids(messages: Iterable[str | bytes]) -> Iterable[str]:
             task_id = headers["id"] if "id" in headers else message["properties"]["correlation_id"]  # protocol 1
             if not is_probe(str(task_id)):
                 yield task_id
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             continue
 
 

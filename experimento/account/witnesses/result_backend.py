@@ -158,7 +158,7 @@ def _parse_result(raw: bytes | str) -> StoredResult:
         return StoredResult(
             _STATES.get(meta["status"], TaskState.UNFINISHED), tuple(_parse_child_ids(meta.get("children")))
         )
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return StoredResult(None)
 
 

@@ -1,7 +1,7 @@
 """The options that describe a load and its requirements, shared by every command that runs one."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 from click.core import ParameterSource
@@ -16,8 +16,6 @@ from experimento.cli.options.requirements import outage, require
 from experimento.runs.records import ConnectionMode
 from experimento.workload.arrivals import LONGEST, Arrivals
 from experimento.workload.load import ClosedModel, OpenModel, make_open_model
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 _CLOSED = ("threads", "requests", "pause", "lockstep")
 _OPEN = ("duration", "arrivals")
@@ -45,7 +43,7 @@ seed = common_options.number(
 )
 
 
-def load_options(
+def load_options[F: Callable[..., Any]](
     *,
     requests: int | None = 10,
     duration: str | None = "30s",

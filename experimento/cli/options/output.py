@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -12,7 +12,6 @@ from experimento.cli import localized
 from experimento.cli.options.quantities import Choice
 from experimento.output.terminal import echo
 
-F = TypeVar("F", bound=Callable[..., Any])
 EXTENSIONS = {".html": "html", ".json": "json", ".md": "markdown", ".mmd": "mermaid", ".xml": "junit", ".csv": "csv"}
 PRINTABLE = (".pdf", ".docx", ".doc", ".odt", ".rtf", ".pptx", ".png", ".jpg", ".jpeg", ".svg")
 _SPREADSHEETS = (".xlsx", ".xls", ".ods", ".numbers", ".tsv")
@@ -20,7 +19,9 @@ _TEXT_EXTENSIONS = (".txt", ".text", ".log", ".out")
 _OTHER_SPELLINGS = {".htm": "html"}  # it fits that format, but does not choose it
 
 
-def format_option(formats: Collection[str], name: str = "form", **options: Any) -> Callable[[F], F]:
+def format_option[F: Callable[..., Any]](
+    formats: Collection[str], name: str = "form", **options: Any
+) -> Callable[[F], F]:
     """Add `--format`."""
     return localized.option(
         "--format",
@@ -36,7 +37,7 @@ def format_option(formats: Collection[str], name: str = "form", **options: Any) 
 json_or_text = format_option(("text", "json"), "as_json", callback=lambda _ctx, _param, form: form == "json")
 
 
-def file_option(formats: Collection[str]) -> Callable[[F], F]:
+def file_option[F: Callable[..., Any]](formats: Collection[str]) -> Callable[[F], F]:
     """Add `--out`, whose extension is the default of `--format`."""
 
     def suggest_format(ctx: click.Context, _param: click.Parameter, path: Path | None) -> Path | None:

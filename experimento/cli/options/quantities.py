@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -11,8 +11,6 @@ from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from experimento.cli import localized
 from experimento.limits import FASTEST, SLOWEST
-
-T = TypeVar("T")
 
 
 class Seconds(click.ParamType[float]):
@@ -84,7 +82,7 @@ class Choice(click.Choice[str]):
         return super().convert(quantities.or_none(quantities.choice, value, self.choices) or value, param, ctx)
 
 
-def _read(reader: Callable[[Any], T], value: object) -> T | None:
+def _read[T](reader: Callable[[Any], T], value: object) -> T | None:
     """Return the quantity, or None if it is invalid. Raises BadParameter if it is ambiguous."""
     try:
         return quantities.or_none(reader, value)

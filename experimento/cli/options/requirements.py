@@ -71,7 +71,7 @@ def parse_requirements(
 
 
 def choose_test_requirements(
-    texts: tuple[str, ...], expected: float, described: "System | None"
+    texts: tuple[str, ...], expected: float, described: System | None
 ) -> tuple[tuple[Requirement, ...], float]:
     """Return the requirements of `test_monitor.py`, and the percentage that its seventh line asks for.
 

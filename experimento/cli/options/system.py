@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from experimento.system.reading import System
 
 
-def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> "System | None":
+def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | None) -> System | None:
     """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
@@ -31,7 +31,7 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     return system
 
 
-def _read_suite_or_experiment(ctx: click.Context, param: click.Parameter, path: Path | None) -> "System | None":
+def _read_suite_or_experiment(ctx: click.Context, param: click.Parameter, path: Path | None) -> System | None:
     """Also load `.env` if the command is about the suite, before an option such as `--runs` looks for its variable."""
     if env_files.is_about_suite(path):
         apply_env_files()
@@ -75,7 +75,7 @@ transport_options = localized.option(
 )
 
 
-def choose_system(described: "System | None", url: str | None, settings: Settings) -> "System":
+def choose_system(described: System | None, url: str | None, settings: Settings) -> System:
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
     from experimento.system.suite import load_suite_system, split_url_option  # noqa: PLC0415 as above
 

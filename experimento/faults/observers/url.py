@@ -43,7 +43,7 @@ class StateUrl:
         """Describe a pointer of `where` that the response lacks; "" if it has them all or cannot be read."""
         try:
             document = parse_json(self._fetch().body, MISSING)
-        except (TimeoutError, HttpError, ConfigurationError):
+        except TimeoutError, HttpError, ConfigurationError:
             return ""
         missing = (pointer for pointer in self._monitor.where if value_at(document, pointer, MISSING) is MISSING)
         if document is MISSING or (pointer := next(missing, None)) is None:

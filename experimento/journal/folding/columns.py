@@ -73,7 +73,7 @@ class LineBlock:
 
     def is_of(self, *kinds: str) -> Mask:
         """Return which lines have one of these kinds."""
-        return np.logical_or.reduce([self._kinds == _KINDS[str(kind)] for kind in kinds])  # type: ignore[no-any-return]
+        return np.logical_or.reduce([self._kinds == _KINDS[str(kind)] for kind in kinds])
 
     def digests(self, column: str) -> Digests:
         """Return the digests of a column."""
@@ -134,7 +134,7 @@ class LineBlock:
         if _PROBE not in self.text:
             return np.zeros(len(self.starts), np.bool_)
         prefixes = slice_windows(self._data, self._get_range("task")[0], len(_PROBE))
-        return (prefixes == np.frombuffer(_PROBE, np.uint8)).all(axis=1)  # type: ignore[no-any-return]
+        return (prefixes == np.frombuffer(_PROBE, np.uint8)).all(axis=1)
 
     def _digest_details(self) -> tuple[Digests, Digests]:
         """Return the digests of the details without their variable parts, and those of the successors' ids."""
@@ -162,7 +162,7 @@ class LineBlock:
 
     def _iter_details(self, rows: Mask) -> Iterator[bytes]:
         starts, ends = self._get_range("detail")
-        return map(self.text.__getitem__, map(slice, starts[rows].tolist(), ends[rows].tolist()))
+        return map(self.text.__getitem__, map(slice, starts[rows].tolist(), ends[rows].tolist(), strict=True))
 
     def _get_range(self, column: str) -> tuple[Integers, Integers]:
         return self._ends[_COLUMNS[column] - 1] + 1, self._ends[_COLUMNS[column]]

@@ -40,7 +40,7 @@ def digest_rows(*columns: NDArray[Any]) -> Digests:
 def slice_windows(data: bytes, starts: Integers, width: int) -> NDArray[np.uint8]:
     """Return a matrix with the `width` bytes at each start."""
     overlapping = np.ndarray((len(data) - width + 1,), f"V{width}", data, strides=(1,))
-    return overlapping[starts].view(np.uint8).reshape(-1, width)
+    return np.asarray(overlapping[starts].view(np.uint8).reshape(-1, width))
 
 
 def digest_ranges(data: bytes, starts: Integers, ends: Integers) -> Digests:
@@ -65,7 +65,7 @@ def _digest_slices(data: bytes, starts: Integers, lengths: Integers) -> Digests:
     words &= _PREFIXES[:, :count].take(lengths, axis=0)
     words *= _GOLDEN
     words ^= words >> 32
-    return words @ _FACTORS[:count]
+    return np.asarray(words @ _FACTORS[:count])
 
 
 def digest_texts(texts: Collection[str]) -> Digests:

@@ -91,7 +91,7 @@ class LineStore:
             lines = self.text.lines(offsets[start : start + _EVENTS])
             try:
                 events = [Event._make(line[:-1].decode().split("\t")) for line in lines]
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 events = []
             if not np.array_equal(digest_texts([event.task for event in events]), tasks[start : start + _EVENTS]):
                 raise SuiteError(_("un diario se sobrescribió o se truncó mientras se leía; repita la orden"))

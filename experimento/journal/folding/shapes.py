@@ -101,7 +101,7 @@ def compute_shapes(lines: Table, hosts: Integers, forms_of: Forms) -> Shapes:
         return np.where(is_present, positions[rows], OUTSIDE)
 
     def reduce_by_group(function: np.ufunc, values: NDArray[Any]) -> NDArray[Any]:
-        return by_group.reduce(function, values[order])[group_index]
+        return np.asarray(by_group.reduce(function, values[order])[group_index])
 
     expects = np.flatnonzero(lines["successor"])
     successors = find_position(lines["group"][expects], lines["successor"][expects])
@@ -163,7 +163,7 @@ def _make_key(groups: Digests, ids: Digests) -> Digests:
 def _find_last_writer(lines: Table, by_task: _Runs, is_wanted: Mask) -> Integers:
     """Return the writer of each task's last wanted line; -1 if it has none."""
     last = by_task.reduce(np.maximum, np.where(is_wanted, np.arange(len(lines)), -1))
-    return np.where(last < 0, -1, lines["writer"][last])
+    return np.asarray(np.where(last < 0, -1, lines["writer"][last]))
 
 
 def _compute_forms(lines: Table, by_task: _Runs, forms_of: Forms) -> Integers:

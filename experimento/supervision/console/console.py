@@ -94,7 +94,7 @@ class Console:
             for text in self._answers.select(lines, time.monotonic()):
                 self._outlet.put(self._format_screen_line(text))
 
-    def voice(self, name: str, *, is_service: bool = False) -> "ProcessOutput":
+    def voice(self, name: str, *, is_service: bool = False) -> ProcessOutput:
         """Create the output handler of a process. On a terminal, process names cycle through COLOURS."""
         prefix = name.ljust(NAME_WIDTH) + " │ "
         if self._coloured:

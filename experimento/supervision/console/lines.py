@@ -72,7 +72,7 @@ def _to_json(line: bytes, component: str, now: str) -> bytes:
     if line.startswith(b"{"):
         try:
             json.loads(line)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             pass
         else:
             return line + b"\n"

@@ -365,7 +365,7 @@ class ApplicationEvidence:
             others = self.known_as([record.id for record in requests if record.id and record.id not in names])
             settled = round((time.time() - self.system.tables.require.deadline) * 1e6)
             return audit_refusals(requests, table, {**others, **names}, *self.question((), 0), settled=settled)
-        except (ConfigurationError, StoreUnavailable, OSError):  # the accepted requests are still accounted for
+        except ConfigurationError, StoreUnavailable, OSError:  # the accepted requests are still accounted for
             return RefusalAudit([], sum(is_refusal(record, table) for record in requests))
 
     def _store_findings(self, account: Account, names: Mapping[str, str]) -> list[dict[str, Any]]:

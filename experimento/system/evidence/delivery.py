@@ -171,7 +171,7 @@ class MonitorResults:
             # A balancer sends some of these requests to the suite that has the check.
             readings = (self._api.read_checks([newest_forgotten]) for _attempt in range(_BALANCER_ATTEMPTS))
             return not any(reading[newest_forgotten] for reading in readings)
-        except (HttpError, MalformedMessage):
+        except HttpError, MalformedMessage:
             return False
 
     def has_seen_trouble(self) -> bool:

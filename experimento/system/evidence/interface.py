@@ -34,7 +34,7 @@ class EvidenceSource(Protocol):
 
 def make_witness_watch(
     system: System, requirements: Sequence[Requirement], now: Callable[[], int]
-) -> "WitnessWatch | None":
+) -> WitnessWatch | None:
     """Return a watch if the system has witnesses."""
     if not system.tables.witness or system.is_suite:
         return None
@@ -43,7 +43,7 @@ def make_witness_watch(
     return WitnessWatch(system, WorkLimits.of(system, requirements), now)
 
 
-def make_evidence(system: System, settings: Settings, watch: "WitnessWatch | None" = None) -> EvidenceSource:
+def make_evidence(system: System, settings: Settings, watch: WitnessWatch | None = None) -> EvidenceSource:
     """Return the evidence for a system: the suite's ledger, or the journals and witnesses in its file."""
     if system.is_suite:
         return SuiteEvidence(system.tables.put.url, settings, system.tables.put)

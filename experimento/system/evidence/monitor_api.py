@@ -96,7 +96,7 @@ class MonitorApi:
     verify: bool = True  # False accepts any TLS certificate
 
     @classmethod
-    def at(cls, url: str, settings: Settings) -> "MonitorApi":
+    def at(cls, url: str, settings: Settings) -> MonitorApi:
         """Return the API behind a URL. The token is sent only to this machine's suite."""
         parts = urlsplit(url)
         prefix = parts.path.removesuffix("/status") if parts.path.endswith("/status") else ""  # of a reverse proxy
@@ -133,7 +133,7 @@ class MonitorApi:
             if sys.platform == "win32":
                 return _("La API del monitor no responde. Si hay texto seleccionado en su ventana, pulse Esc.")
             return _("La API del monitor no responde. Si la suspendió con Ctrl-Z, reanúdela en su terminal con: fg")
-        except (OSError, HttpError, ConfigurationError):
+        except OSError, HttpError, ConfigurationError:
             return ""
         return ""
 

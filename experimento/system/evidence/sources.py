@@ -63,18 +63,18 @@ def make_backend_reader(witness: Witness, folder: Path, *, during_load: bool = F
     )
 
 
-def make_effects_reader(witness: Witness, folder: Path, session: "Session | None" = None) -> WitnessReader:
+def make_effects_reader(witness: Witness, folder: Path, session: Session | None = None) -> WitnessReader:
     """Return the reader of a witness that lists effects. A `url` witness uses the `session`."""
     return EFFECT_READERS[witness.kind](witness, folder, session)
 
 
-def _make_redis_reader(witness: Witness, folder: Path, _session: "Session | None") -> WitnessReader:
+def _make_redis_reader(witness: Witness, folder: Path, _session: Session | None) -> WitnessReader:
     address = BrokerAddress(witness.redis, witness.transport_options, witness.ssl).within(folder)
     return RedisWitness(address, witness.key)
 
 
 def make_url_reader(
-    witness: Witness, _folder: Path, session: "Session | None", *, respells: bool = True
+    witness: Witness, _folder: Path, session: Session | None, *, respells: bool = True
 ) -> Callable[[Collection[str]], Effects]:
     from experimento.system.request.session import Session  # noqa: PLC0415 only this witness needs aiohttp
 
@@ -90,7 +90,7 @@ def _refuse_ledger(*_arguments: object) -> WitnessReader:
 
 
 # One row for each of `WITNESS_KINDS` but `result_backend`, which holds states and no effects.
-EFFECT_READERS: Mapping[str, Callable[[Witness, Path, "Session | None"], WitnessReader]] = {
+EFFECT_READERS: Mapping[str, Callable[[Witness, Path, Session | None], WitnessReader]] = {
     "command": lambda witness, folder, _session: CommandWitness(witness.command, folder),
     "file": lambda witness, folder, _session: FileWitness(folder / witness.file, witness.line),
     "sql": lambda witness, folder, _session: SqlWitness(witness.database, witness.sql, folder),

@@ -195,7 +195,7 @@ class WitnessPoller:
             except SlowPattern as exc:
                 self.refusal = exc
                 return
-            except (SuiteError, OSError):  # a failed reading shows nothing, and only widens the bounds
+            except SuiteError, OSError:  # a failed reading shows nothing, and only widens the bounds
                 self._has_answered = bool(self._has_answered)
             finally:
                 is_first = not self.is_ready.is_set()

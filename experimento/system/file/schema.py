@@ -146,13 +146,13 @@ class Application(Table):
     """RabbitMQ's `consumer_timeout`, which AMQP does not reveal."""
 
     @model_validator(mode="after")
-    def _has_one_duration_per_task(self) -> "Application":
+    def _has_one_duration_per_task(self) -> Application:
         if both := set(self.long_tasks) & set(self.brief_tasks):
             raise ValueError(_("«{task}» está en «long_tasks» y en «brief_tasks»", task=min(both)))
         return self
 
     @model_validator(mode="after")
-    def _has_one_prefix(self) -> "Application":
+    def _has_one_prefix(self) -> Application:
         if self.prefix and self.transport_options.get("global_keyprefix", self.prefix) != self.prefix:
             raise ValueError(_("«prefix» y «transport_options.global_keyprefix» no coinciden"))
         return self
@@ -180,7 +180,7 @@ class Put(HttpRequest):
     """Whether a response that looks like a live stream, such as a video without a length, is read to its end too."""
 
     @model_validator(mode="after")
-    def _is_one(self) -> "Put":
+    def _is_one(self) -> Put:
         self._one_of("url", "task", "command")
         for key in ("vary", "read_whole"):
             if getattr(self, key) and not self.url:
@@ -222,7 +222,7 @@ class Id(Table):
     """Regular expression that the whole id must match."""
 
     @model_validator(mode="after")
-    def _is_one(self) -> "Id":
+    def _is_one(self) -> Id:
         if bool(self.pointer) + bool(self.header) + bool(self.task) > 1 or bool(self.task) == bool(
             self.pointer or self.header or self.text
         ):
@@ -331,7 +331,7 @@ class Witness(Table):
     """Expected effects per request. More count as a duplicate, fewer as a loss."""
 
     @model_validator(mode="after")
-    def _is_one(self) -> "Witness":
+    def _is_one(self) -> Witness:
         self._one_of(*WITNESS_KINDS)
         for key, kinds in _ONLY_FOR.items():
             if getattr(self, key) and not any(getattr(self, kind) for kind in kinds):
@@ -423,7 +423,7 @@ class Process(Table):
                                keys=", ".join(extra)))  # fmt: skip
 
     @model_validator(mode="after")
-    def _is_one(self) -> "Process":
+    def _is_one(self) -> Process:
         if self.has_commands:
             self._check_commands()
         else:
@@ -468,7 +468,7 @@ class Accept(Table):
     """Limits `errors` to these ways of failing, such as `answer_lost` or `refused_every_time`."""
 
     @model_validator(mode="after")
-    def _has_one_kind_of_fault(self) -> "Accept":
+    def _has_one_kind_of_fault(self) -> Accept:
         if self.before and self.errors:
             raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
         if self.faults and not self.errors:
@@ -478,7 +478,7 @@ class Accept(Table):
         return self
 
     @model_validator(mode="after")
-    def _names_a_harm_or_a_risk(self) -> "Accept":
+    def _names_a_harm_or_a_risk(self) -> Accept:
         if self.risk:
             for key in ("outcome", "effects", "before", "changes", "errors", "overlaps"):
                 if getattr(self, key):
@@ -567,7 +567,7 @@ class Experiment(Table):
     accept: tuple[Accept, ...] = ()
 
     @model_validator(mode="after")
-    def _fits_together(self) -> "Experiment":
+    def _fits_together(self) -> Experiment:
         for why in self._iter_errors():
             raise ValueError(why)
         return self

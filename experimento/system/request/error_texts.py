@@ -114,7 +114,7 @@ def _name_field(error: Mapping[str, Any]) -> str:
 class _Element:
     tag: str
     attributes: Mapping[str, str] = field(default_factory=dict)
-    children: list["_Element | str"] = field(default_factory=list)
+    children: list[_Element | str] = field(default_factory=list)
     has_control: bool = False  # it contains a field of a form
     has_invalid_control: bool = False
 
@@ -135,10 +135,10 @@ class _Element:
     def text(self) -> str:
         return " ".join("".join(self._list_strings()).split())
 
-    def list_children(self) -> list["_Element"]:
+    def list_children(self) -> list[_Element]:
         return [child for child in self.children if isinstance(child, _Element) and not child.is_skipped]
 
-    def list_descendants(self) -> Iterator["_Element"]:
+    def list_descendants(self) -> Iterator[_Element]:
         for child in self.list_children():
             yield child
             yield from child.list_descendants()

@@ -43,7 +43,7 @@ def _name_counter(shape: Shape) -> str:
 
 
 @cache
-def _get_numbers(name: str, size: int, _pid: int) -> "_Counter":
+def _get_numbers(name: str, size: int, _pid: int) -> _Counter:
     """A forked process gets its own counter object, and so does not repeat its parent's reserved numbers."""
     return _Counter(Settings.load().var_dir.resolve() / "vary" / name, size)
 

@@ -194,5 +194,5 @@ def _read_body(table: HttpRequest, folder: Path) -> str:
     path = (folder / table.body_file).resolve()
     try:
         return escape_literal(files.read_text(path)) if path.stat().st_size <= DOCUMENT_LIMIT else ""
-    except (OSError, UnicodeDecodeError):  # the sender reports a missing file
+    except OSError, UnicodeDecodeError:  # the sender reports a missing file
         return ""

@@ -107,7 +107,7 @@ class Credentials:
         configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
         return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))
 
-    def is_same_key(self, other: "Credentials", table: HttpRequest) -> bool:
+    def is_same_key(self, other: Credentials, table: HttpRequest) -> bool:
         """Return whether another login gave the key that a table's requests carry, whatever else it changed."""
         text = table.model_dump_json()
         sent = [name for name in self.values if f"{{{name}}}" in text]
@@ -333,6 +333,6 @@ def _find_redirect_url(url: URL, response: Response) -> URL | None:
             "http",
             "https",
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     return target if is_same and target.raw_host == url.raw_host else None

@@ -38,7 +38,7 @@ class Shape:
     alphabets: tuple[str, ...]  # one for each position
 
     @classmethod
-    def of(cls, sample: str) -> "Shape":
+    def of(cls, sample: str) -> Shape:
         list_alphabets = _list_address_alphabets if MAIL_ADDRESS.fullmatch(sample) else _list_alphabets
         return cls(sample, tuple(list_alphabets(sample)))
 

@@ -26,7 +26,7 @@ class CommandTransportFactory:
     def __init__(self, system: System) -> None:
         self._system = system
 
-    def __call__(self) -> "CommandTransport":
+    def __call__(self) -> CommandTransport:
         return CommandTransport(self._system.tables.put.command, self._system.folder)
 
 
@@ -61,7 +61,7 @@ class TaskTransportFactory:
         self._publisher = TaskPublisher(system.broker, self._put.queue, system.journals)
         self._threads = ThreadPoolExecutor(_THREADS)
 
-    def __call__(self) -> "TaskTransport":
+    def __call__(self) -> TaskTransport:
         return TaskTransport(self)
 
     def send(

@@ -49,7 +49,7 @@ class HttpTransportFactory:
         proxy = self._destination.route(prepare(put.url)).proxy
         self.proxy = "" if proxy is None else str(proxy.origin())  # without credentials
 
-    def __call__(self) -> "HttpTransport":
+    def __call__(self) -> HttpTransport:
         return HttpTransport(
             self._put,
             self._destination,

@@ -113,7 +113,7 @@ class TaskPublisher:
             return True
         try:
             producer.connection.drain_events(timeout=0)
-        except (TimeoutError, BlockingIOError):
+        except TimeoutError, BlockingIOError:
             return True
         except CLIENT_ERRORS:
             return False

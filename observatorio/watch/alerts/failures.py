@@ -117,7 +117,7 @@ def read_retry_after(failure: Exception, now: float) -> float:
     return 0.0 if response is None else read_requested_wait(response, now)
 
 
-def read_requested_wait(response: "requests.Response", now: float, *, is_streamed: bool = False) -> float:
+def read_requested_wait(response: requests.Response, now: float, *, is_streamed: bool = False) -> float:
     """Return the seconds that a response asks to wait, in Retry-After or else in its JSON body; 0 if it names none.
 
     Retry-After is a date or seconds, but milliseconds at Discord's unversioned address. Matrix and Telegram also ask in
@@ -134,7 +134,7 @@ def read_requested_wait(response: "requests.Response", now: float, *, is_streame
     return min(wait, LONGEST_RETRY_AFTER)
 
 
-def _counts_milliseconds(response: "requests.Response", *, has_body_wait: bool) -> bool:
+def _counts_milliseconds(response: requests.Response, *, has_body_wait: bool) -> bool:
     """Return whether Discord's old API wrote this response. Cloudflare answers there too, and bans in seconds."""
     if not _OLD_DISCORD_PATH.match(urlsplit(response.url or "").path):
         return False
@@ -154,7 +154,7 @@ def _read_old_discord_wait(header: str, body_wait: float, now: float) -> float:
     return max(header_wait, body_wait * body_unit)
 
 
-def _read_wait_in_body(response: "requests.Response") -> float:
+def _read_wait_in_body(response: requests.Response) -> float:
     for path, unit in _WAIT_FIELDS.items():
         with suppress(ValueError, LookupError, TypeError, OverflowError, RecursionError):  # any other body
             value = response.json()

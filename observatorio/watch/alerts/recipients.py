@@ -27,7 +27,7 @@ from observatorio.watch.alerts.delivery import hash_values
 from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed, read_requested_wait
 from observatorio.watch.alerts.https import configure_tls
 
-_current: ContextVar["RecipientTracker"] = ContextVar("tracker")  # Apprise copies it to the thread that sends
+_current: ContextVar[RecipientTracker] = ContextVar("tracker")  # Apprise copies it to the thread that sends
 _send_request = requests.Session.send
 
 

@@ -28,7 +28,7 @@ class Window(NamedTuple):
     def blocks_recovery(self) -> bool:
         return self.is_tripped and len(self.lapses) > 1
 
-    def add_answer(self, size: int, failed_at: int | None) -> "Window":
+    def add_answer(self, size: int, failed_at: int | None) -> Window:
         lapses = [Lapse(age + 1, at) for age, at in self.lapses]
         if failed_at is not None:
             lapses.append(Lapse(0, failed_at))
@@ -42,14 +42,14 @@ class Window(NamedTuple):
         """Return the time of the first failure since the last outage, and since the last unobserved time."""
         return next((at for _age, at in self.lapses if at > self.recovered), self.lapses[-1].at)
 
-    def drop_streak(self, length: int) -> "Window":
+    def drop_streak(self, length: int) -> Window:
         return self._replace(lapses=tuple(lapse for lapse in self.lapses if lapse.age >= length))
 
-    def drop_times(self) -> "Window":
+    def drop_times(self) -> Window:
         """Forget when the failures before the latest answer were."""
         return self._replace(lapses=tuple(Lapse(age, 0 if age else at) for age, at in self.lapses))
 
-    def end_outage(self, at: int) -> "Window":
+    def end_outage(self, at: int) -> Window:
         return Window(() if self.is_tripped else self.lapses, recovered=at)
 
 

@@ -4,7 +4,6 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -35,7 +34,6 @@ ENDS = {  # of a task: what the journal has of it, and a detail
     "take_long": ("published received started failed", "Time"),  # Timeout or TimeLimitExceeded
     "be_killed": ("published received started failed", "WorkerLostError"),
 }
-T = TypeVar("T")
 
 
 @pytest.fixture
@@ -62,7 +60,7 @@ def kinds(of: list[Event]) -> list[str]:
     return sorted([event.kind for event in of if event.kind != "failed"] + failed[:1])
 
 
-def assert_soon(found: Callable[[], T], expected: T) -> None:
+def assert_soon[T](found: Callable[[], T], expected: T) -> None:
     """Wait for it; if it does not come, say what there is instead."""
     with suppress(AssertionError):
         wait_until(lambda: found() == expected, timeout=15)

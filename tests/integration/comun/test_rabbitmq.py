@@ -205,6 +205,6 @@ def is_writable(raw: bytes) -> bool:
         json.dumps(entry["headers"], allow_nan=False)
         base64.b64decode(entry["body"], validate=True)
         amqp.Message(application_headers=entry["headers"])._serialize_properties()
-    except (amqp.AMQPError, ValueError, TypeError, struct.error):
+    except amqp.AMQPError, ValueError, TypeError, struct.error:
         return False
     return True

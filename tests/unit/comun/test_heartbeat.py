@@ -21,7 +21,7 @@ class Canned:
         self.command_stack: list[tuple[tuple[object, ...], dict[str, Any]]] = []
         self.deleted: list[str] = []
 
-    def pipeline(self, **_options: object) -> "Canned":
+    def pipeline(self, **_options: object) -> Canned:
         return self
 
     def execute_command(self, *words: object) -> None:

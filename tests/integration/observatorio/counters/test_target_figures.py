@@ -283,7 +283,8 @@ def test_an_open_incident_shows_the_time_in_which_nobody_checked(suite):
 
 def test_a_target_that_the_receptor_does_not_know_is_stale_and_not_down(suite):
     checks = [
-        make_failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET)) for each in map(suite._check, ["api"] * 3, "uuu")
+        make_failed(each.id, each.trail, Cause(Code.UNKNOWN_TARGET))
+        for each in map(suite._check, ["api"] * 3, "uuu", strict=False)
     ]
     suite.results.settle(checks)
     suite.look()

@@ -151,7 +151,7 @@ def test_each_swallowed_line_is_a_finding_and_a_stuck_task_is_one():
 def test_a_repeated_charge_comes_first_and_a_crash_last():
     rows = [crash(BODY, 4, missing=BODY[4:]), fail(3, ErrorOutcome.SWALLOWED, missing=[BODY[3]]), RETRIED_CHARGE]
     ratings = [("long_crash", "loss"), ("outside_call", "loss"), ("outside_call", "payment")]
-    diagnosis = judge_errors(list(map(rate, rows, ratings)))
+    diagnosis = judge_errors(list(map(rate, rows, ratings, strict=False)))
     assert list_targets(diagnosis) == [[CHARGE], [PING], [SUMMARY]]
     assert "1 caída en 1 tarea; 2 errores en 1 tarea" in flatten(diagnosis)
     assert "1 caída (perdida: 1)" in flatten(diagnosis)

@@ -349,7 +349,7 @@ def test_a_swallowed_error_comes_before_a_task_that_fails_visibly_and_can_be_run
 )
 def test_the_ratings_give_the_order_of_the_findings(first, second):
     for ratings in ((first, second), (second, first)):
-        rows = list(map(rate, (CRASHED_CHARGE, REPEATED_MAIL), ratings))
+        rows = list(map(rate, (CRASHED_CHARGE, REPEATED_MAIL), ratings, strict=False))
         assert [finding.rating for finding in rank_findings(judge_errors(rows))] == [first, second]
 
 
