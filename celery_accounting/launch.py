@@ -32,6 +32,7 @@ _SET_AT_RUN_TIME = re.compile(
     r"_MP_\w+|CELERY_LOG_(?:LEVEL|FILE|REDIRECT\w*)|celery_dummy_proxy|FORKED_BY_MULTIPROCESSING|SERVER_SOFTWARE"
     r"|RUN_MAIN|WERKZEUG_(?:RUN_MAIN|SERVER_FD)|GUNICORN_(?:FD|PID)"
 )
+_CLOSE_ON_EXEC = 1  # MFD_CLOEXEC
 ENVIRONMENT_COPY = "celery-accounting-environment"
 
 
@@ -40,14 +41,17 @@ def keep_environment() -> None:
 
     It never reaches a disk, and `/proc/PID/fd` shows it only to those who could have read `/proc/PID/environ`.
     """
-    if "setproctitle" not in sys.modules or not hasattr(os, "memfd_create"):
+    if "setproctitle" not in sys.modules or sys.platform != "linux":
         return
-    with suppress(OSError):
+    with suppress(OSError, ImportError, AttributeError):
+        import ctypes  # noqa: PLC0415 - portable builds of Python, such as conda's, have no `os.memfd_create`
+
         variables = parse_environment(Path("/proc/self/environ").read_bytes())
         if len(variables) <= 1:  # a title has erased it already, so take what the application has made of it
             variables = settings.read_environment()
         entries = [f"{name}={value}" for name, value in variables.items() if not _SET_AT_RUN_TIME.fullmatch(name)]
-        os.write(os.memfd_create(ENVIRONMENT_COPY), os.fsencode("\0".join(entries)))
+        descriptor = ctypes.CDLL(None).memfd_create(ENVIRONMENT_COPY.encode(), _CLOSE_ON_EXEC)
+        os.write(descriptor, os.fsencode("\0".join(entries)))
 
 
 def parse_environment(content: bytes) -> dict[str, str]:

@@ -6,6 +6,8 @@ the new process's stdout and stderr, and one to inherit. The server replies with
 
 import asyncio
 import atexit
+import ctypes
+import errno
 import gc
 import json
 import os
@@ -31,6 +33,7 @@ from comun.installation import ROOT, WORK_DIR, python_command
 from comun.signals import make_parent_death_hook
 
 _MAX_MESSAGE = 65_536  # maximum bytes of a request
+_PIDFD_OPEN = 434  # the system call's number, on x86 and ARM alike
 _NOT_FORKED = -1  # sent in place of a PID; the supervisor then starts an ordinary subprocess
 _FORK_TIMEOUT = 10.0  # seconds allowed for a fork, including the preload; a little below the supervisor's GRACE
 _REPORT_TIMEOUT = 3.0  # seconds allowed for the server to report an exit code
@@ -77,8 +80,8 @@ class ForkServer:
     async def load(self, modules: Iterable[str]) -> None:
         """Start the fork server, which preloads `modules`. Like `start`, this must run in the main thread."""
         try:
-            os.close(os.pidfd_open(os.getpid()))
-        except AttributeError, OSError:  # `_watch_exit` needs pidfd_open: Linux 5.3+ and Python support
+            os.close(_open_pidfd(os.getpid()))
+        except OSError:  # `_watch_exit` needs it
             return
         client_end, server_end = socket.socketpair(
             socket.AF_UNIX, socket.SOCK_SEQPACKET
@@ -199,7 +202,7 @@ class ForkServer:
             loop.call_later(_REPORT_TIMEOUT, kill_silent_server)
 
         with suppress(ProcessLookupError):  # already exited; the server is about to report it
-            descriptor = os.pidfd_open(forked.pid)
+            descriptor = _open_pidfd(forked.pid)
             loop.add_reader(descriptor, ended)
 
     def _disconnect(self) -> None:
@@ -212,6 +215,19 @@ class ForkServer:
             self._pending.popleft().set_result(None)
         while self._processes:
             self._processes.popitem()[1].code.set_result(-signal.SIGKILL)
+
+
+def _open_pidfd(pid: int) -> int:
+    """Return a descriptor that becomes readable when a process ends. Raises OSError, always before Linux 5.3.
+
+    Portable builds of Python, such as conda's, have no `os.pidfd_open`.
+    """
+    if sys.platform != "linux":
+        raise OSError(errno.ENOSYS, "pidfd_open")
+    descriptor: int = ctypes.CDLL(None, use_errno=True).syscall(_PIDFD_OPEN, pid, 0)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return descriptor
 
 
 def main(channel: socket.socket, modules: Iterable[str]) -> None:

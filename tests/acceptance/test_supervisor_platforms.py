@@ -24,8 +24,8 @@ def without_prctl(self, name):
 ctypes.CDLL.__getattr__ = without_prctl
 """
 NO_FORK_SERVER = """
-import multiprocessing, os
-vars(os).pop("pidfd_open", None)
+import ctypes, multiprocessing
+ctypes.CDLL.syscall = lambda *_: -1  # no pidfd_open
 multiprocessing.set_start_method("spawn")
 """
 # The libraries are imported first: they would look for Windows' own extension modules.
@@ -36,13 +36,14 @@ import fcntl, types
 def lock_file(descriptor, _mode, _size, flock=fcntl.flock, flags=fcntl.LOCK_EX | fcntl.LOCK_NB):
     flock(descriptor, flags)
 sys.modules["msvcrt"] = types.SimpleNamespace(locking=lock_file, LK_NBLCK=2)
+asyncio.new_event_loop().close()  # the first loop chooses its kind by the platform
 sys.platform = "win32"
 shutil._win_path_needs_curdir = lambda *_: False  # from Python 3.12 on, `which` would call Windows
 socket.socketpair = functools.partial(socket.socketpair, socket.AF_UNIX)  # Windows emulates it over TCP
 asyncio.SelectorEventLoop.add_signal_handler = asyncio.AbstractEventLoop.add_signal_handler  # not implemented
 sys.modules.update(dict.fromkeys(("fcntl", "resource", "termios", "pwd", "grp")))
 for module, names in (
-    (os, "fork getuid getsid setsid killpg O_NOFOLLOW O_NONBLOCK sysconf sched_getaffinity pidfd_open"),
+    (os, "fork getuid getsid setsid killpg O_NOFOLLOW O_NONBLOCK sysconf sched_getaffinity"),
     (signal, "SIGKILL SIGHUP SIGCONT SIGSTOP SIGUSR1 SIGCHLD pthread_sigmask"),
     (socket, "AF_UNIX"),
 ):

@@ -30,7 +30,7 @@ def setproctitle(title):
         start, _, _, end = map(int, file.read().rpartition(")")[2].split()[45:49])
     ctypes.memmove(start, title.encode().ljust(end - start, b"\\0"), end - start)
 """
-WITHOUT_COPY = "import os; vars(os).pop('memfd_create', None)"  # as on macOS
+WITHOUT_COPY = "import ctypes; ctypes.CDLL.memfd_create = lambda *_: -1"  # as on macOS
 SHOP = """
 import json, os, celery
 app = celery.Celery("shop", broker=os.environ["BROKER_URL"])

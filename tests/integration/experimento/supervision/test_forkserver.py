@@ -23,7 +23,7 @@ from experimento.supervision.plan import plan_processes
 from experimento.supervision.probes import Probes
 from tests.support.waiting import is_gone, wait_until
 
-pytestmark = pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="the fork server needs pidfd_open")
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the fork server needs pidfd_open")
 
 PROGRAM = """
 import os, signal, sys
