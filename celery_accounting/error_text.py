@@ -25,7 +25,7 @@ _LIBRARY_FRAMES = 2  # the innermost ones; further out, libraries only pass an e
 _NATIVE_MODULES = frozenset(("builtins", "socket", "ssl", "struct", "binascii", "zlib", "sqlite3"))
 _DRIVERS = frozenset(("psycopg", "psycopg2", "asyncpg", "pymysql", "MySQLdb"))
 # These instructions raise an exception that code made, such as a future's. A compiled extension's has no name.
-_RAISING = re.compile(r"RAISE_VARARGS|RERAISE|YIELD_\w+|(?:END_)?SEND|RESUME|JUMP_\w+|\w+_(?:THROW|GENERATOR)|")
+_RAISING = re.compile(r"RAISE_VARARGS|RERAISE|YIELD_\w+|(?:END_)?SEND|RESUME|POP_TOP|JUMP_\w+|\w+_(?:THROW|GENERATOR)|")
 _QUOTING = (KeyError, StopIteration, SystemExit, Warning)  # their whole message is a value, or the caller's text
 _MYSQL_SIGNAL = 1644  # the error of a user's procedure
 _OPENING_WORDS = re.compile(
