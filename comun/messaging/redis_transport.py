@@ -141,7 +141,7 @@ class Channel(redis.Channel):
     _turn = 0  # round-robin offset of the first queue
 
     def _connparams(self, asynchronous: bool = False) -> dict[str, Any]:
-        return {**super()._connparams(asynchronous), "redis_connect_func": shake_hands}
+        return {**super()._connparams(asynchronous), "protocol": 3, "redis_connect_func": shake_hands}
 
     def carry_tasks(self, _consumer: Any) -> set[str]:
         """Become the worker's task channel, and return the live set of unacknowledged tags.

@@ -108,6 +108,7 @@ def connect(url: str, *, timeout: float = 1.0) -> redis.Redis:
         decode_responses=True,
         encoding_errors="backslashreplace",  # whatever bytes somebody wrote, reading them raises nothing
         retry=Retry(NoBackoff(), 1),
+        protocol=3,  # by default, redis-py hides a server that is too old behind a warning
         redis_connect_func=shake_hands,
     )
 

@@ -63,6 +63,7 @@ class _Sentinels:
                     socket_timeout=TIMEOUT,
                     socket_connect_timeout=TIMEOUT,
                     retry=once,
+                    protocol=3,
                     redis_connect_func=shake_hands,  # type: ignore[arg-type]  # it does get the connection
                     decode_responses=True,
                 )

@@ -1,5 +1,6 @@
 """The probe of a `redis://` or `rediss://` target."""
 
+import logging
 import time
 from math import inf
 from typing import Any
@@ -20,6 +21,8 @@ from observatorio.probes.failures import Failure, classify_network_error, classi
 
 BURST = 0.05  # seconds after a new connection in which checks may share old ones; below the shortest `interval`
 _SETUP_TRIPS = 6  # round trips that a new connection may take: its name, TCP, two of TLS, HELLO and SELECT
+
+logging.getLogger("redis.connection").setLevel(logging.ERROR)  # it would warn at each check of a Redis before 6
 
 
 class RedisProbe(BlockingProbe):
