@@ -7,6 +7,7 @@ import sysconfig
 import threading
 import time
 import traceback
+from bdb import BdbQuit
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -114,7 +115,7 @@ class CodeWatch:
             nonlocal own_error
             self.start()
             try:
-                result = task(*args, **kwargs)
+                result = _call_role_code(task, *args, **kwargs)
             except MalformedMessage, TaskPredicate:  # the sender's mistake, or Celery's `Retry` and the like
                 raise
             except Exception as exc:
@@ -237,6 +238,16 @@ def _locate_utf16_source() -> list[str]:
             if b"\0" in content:
                 return [_format_place(str(path), content.count(b"\n", 0, content.index(b"\0")) + 1)]
     return []
+
+
+def _call_role_code[**P, T](function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """Raises BdbQuit for a `breakpoint()` that finds no keyboard. The debugger would end the whole process."""
+    try:
+        return function(*args, **kwargs)
+    except SystemExit as exc:
+        if any(frame.f_globals.get("__name__") == "pdb" for frame, _line in traceback.walk_tb(exc.__traceback__)):
+            raise BdbQuit().with_traceback(exc.__traceback__) from None
+        raise
 
 
 def describe_exception(exc: BaseException) -> str:
