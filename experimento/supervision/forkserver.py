@@ -10,6 +10,7 @@ import ctypes
 import errno
 import gc
 import json
+import multiprocessing
 import os
 import runpy
 import signal
@@ -308,6 +309,8 @@ def _run_in_child(order: Sequence[str | int], streams: _Streams, nursery: int) -
     atexit.register(gc.freeze)  # skips the garbage collection at exit, which takes 0.2 s
     invalidate_caches()  # the program's own package may have new files
     module, *sys.argv[1:] = map(str, argv)
+    if module == "granian":  # by default it would spawn its workers, and each would load everything again
+        multiprocessing.set_start_method("fork", force=True)
     runpy.run_module(module, run_name="__main__", alter_sys=True)
     sys.exit()
 
