@@ -3,6 +3,7 @@
  * CLOCK_MONOTONIC and kernel waits (timers, select, epoll) are unaffected. */
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <semaphore.h>
 #include <stdlib.h>
 #include <sys/syscall.h>
 #include <sys/time.h>
@@ -48,4 +49,10 @@ time_t time(time_t *where) {
         *where = now.tv_sec;
     }
     return now.tv_sec;
+}
+
+/* Portable builds of Python wait for a lock until a time of the wall clock, which the kernel has not shifted. */
+int sem_timedwait(sem_t *restrict semaphore, const struct timespec *restrict deadline) {
+    struct timespec unshifted = {deadline->tv_sec - offset(), deadline->tv_nsec};
+    return sem_clockwait(semaphore, CLOCK_REALTIME, &unshifted);
 }
