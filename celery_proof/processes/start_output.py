@@ -59,7 +59,8 @@ class StartOutput:
         text = mask(b"\n".join(outputs).decode(errors="replace"))
         text = _SYNTAX_ERROR.sub(r"\g<0> (\1:\2)", text)  # its message does not say where it is
         lines = _EXCEPTION.findall(text) or _ERROR_LINE.findall(text) or text.strip().splitlines()
-        return clean(mask_output(lines[-1], self._command, self._folder), _MAX_ERROR) if lines else ""
+        error = mask_output("".join(lines[-1:]), self._command, self._folder, whole_output=text)
+        return clean(error, _MAX_ERROR)
 
     def describe(self) -> str:
         """Quote the error and name the logs, or else say how to see the error."""

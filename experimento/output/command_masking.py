@@ -48,7 +48,9 @@ def _words(text: str) -> frozenset[str]:
 _PREFIXES = _words("sudo env exec nohup setsid xargs time export set if then else while until do ! {")
 _SHELLS = _words("sh bash zsh su ssh cmd powershell pwsh pkill pgrep")  # they take a command as one word
 _STOPPERS = _words("pkill killall taskkill service stop-service start-service restart-service stop-process")
-_MANAGERS = _words("docker docker-compose podman kubectl oc systemctl supervisorctl launchctl pm2 brew") | _STOPPERS
+_MANAGERS = _STOPPERS | _words(
+    "docker docker-compose compose.sh compose.py podman kubectl oc systemctl supervisorctl launchctl pm2 brew"
+)
 _VERBS = _words("stop start restart kill pause unpause suspend resume crash")  # a service follows, with any program
 _MANAGER_VERBS = (
     _VERBS | _STOPPERS | _words("up down rm delete scale drain cordon uncordon connect disconnect logs update taint")
@@ -59,9 +61,9 @@ _LOGIN_OPTIONS = _words("-p -u -e --user --username")  # of the managers
 _SERVER_OPTIONS = {  # they name a module, a queue, an address or a namespace
     "python": _words("-m"),
     "python3": _words("-m"),
-    "celery": _words("-A --app -Q --queues -P --pool -l --loglevel -n --hostname"),
+    "celery": _words("-A --app -Q --queues -P --pool -l --loglevel -n --hostname --workdir"),
     "flask": _words("--app --host --port -p"),
-    "gunicorn": _words("--bind -b"),
+    "gunicorn": _words("--bind -b --chdir"),
     "kubectl": _words("--namespace -n"),
 }
 _VOCABULARY = (

@@ -6,7 +6,7 @@ messages, the usual vocabulary of errors, what the masked command shows, and the
 
 import os
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -29,6 +29,8 @@ _NAMES = re.compile(
     r"|\b(?:[A-Z][a-z]+)+(?:Error|Exception)\b|\b[a-z+]+(?=://)|"
     r"(?://)?(?:localhost|127\.0\.0\.1)(?::| port )\d+(?:/\d+)?"
 )
+_TRACEBACK_FILE = re.compile(r'^  File "(.+)", line \d', re.MULTILINE)
+_INNERMOST_FRAMES = 3
 _PRINTING = re.compile(r"\b(?:echo|printf?|raise|exit|die|fail|throw|error|write|log|Write-\w+)\b(?P<rest>.*)")
 _STRING = re.compile(r"""(['"])(.*?)\1""")
 _VOCABULARY = frozenset(
@@ -55,10 +57,14 @@ _VOCABULARY = frozenset(
 _QUOTED_OUTPUT = re.compile(r"(?:terminó con el código|exited with code) -?\d+: (.*)")
 
 
-def mask_output(output: str, command: str = "", folder: Path | None = None) -> str:
-    """Mask a command's output, line by line. Without a `folder`, no script is read and no path is looked up."""
+def mask_output(output: str, command: str = "", folder: Path | None = None, *, whole_output: str = "") -> str:
+    """Mask a command's output, line by line. Without a `folder`, no script is read and no path is looked up.
+
+    If `output` is only a part, `whole_output` has the traceback that names the files which may have written it.
+    """
     shown, hidden = split_command_words(command, folder)
-    written = " ".join([shown, *_read_sentences(shown, folder)])
+    scripts = {*_WORD.findall(shown), *_TRACEBACK_FILE.findall(whole_output or output)[-_INNERMOST_FRAMES:]}
+    written = " ".join([shown, *(_read_sentences(folder / name for name in scripts) if folder else ())])
     known = _VOCABULARY | {word.lower() for word in _WORD.findall(written)} | set(re.findall(r"\w+", shown))
     text = mask(output, [*hidden, *list_secrets(get_user_environment())])
     return "\n".join(_mask_line(line, known, folder) for line in text.split("\n"))
@@ -88,9 +94,9 @@ def _mask_line(line: str, known: Collection[str], folder: Path | None) -> str:
     return _MASKS.sub(MASK, _WORD.sub(mask_word, line))
 
 
-def _read_sentences(command: str, folder: Path | None) -> Iterator[str]:
-    """Yield the sentences that a command's scripts print or raise. Unlike most passwords, a sentence has a space."""
-    for path in (folder / name for name in _WORD.findall(command)) if folder else ():
+def _read_sentences(scripts: Iterable[Path]) -> Iterator[str]:
+    """Yield the sentences that some scripts print or raise. Unlike most passwords, a sentence has a space."""
+    for path in scripts:
         with suppress(OSError, ValueError, SuiteError):
             script = files.read_bytes(path.resolve(), _MAX_SCRIPT_SIZE).decode()
             for statement in _PRINTING.finditer(script):

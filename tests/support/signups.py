@@ -52,7 +52,7 @@ def create_app(publish, received):
             return {"id": publish("welcome")}
         return {
             "page": "<title>Too Many Requests - Forum</title>",
-            "error": ("Oops", 500),
+            "error": ("Database error for ana", 500),
             "login": redirect("/login"),
         }[refusal]
 

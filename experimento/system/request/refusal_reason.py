@@ -7,12 +7,12 @@ from dataclasses import dataclass
 from enum import StrEnum
 from http import HTTPStatus
 
-from celery_accounting.standard_messages import find_standard_messages, keep_only
 from comun.config.durations import spoken
 from comun.http.client import REDIRECTS
 from comun.http.retry_after import parse_http_date, parse_retry_after
 from comun.i18n.language import N_, _
 from comun.text import clean
+from experimento.output.error_masking import mask_output
 from experimento.system.request.answers import Answer
 from experimento.system.request.error_texts import find_error_texts
 from experimento.system.request.http_request import get_header
@@ -146,7 +146,7 @@ def read_refusal(answer: Answer, now: float, *, usual_redirect: str = "") -> Ref
         kind = RefusalKind.SESSION
     words = "; ".join(errors[:_MAX_MESSAGES]) or texts.summary
     if answer.code == HTTPStatus.INTERNAL_SERVER_ERROR:  # a debug page quotes an exception, with its values
-        words = keep_only(words, find_standard_messages(words))
+        words = mask_output(words)
     return RefusalReason(
         kind,
         answer.code,

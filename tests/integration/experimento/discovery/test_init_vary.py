@@ -139,7 +139,7 @@ def test_the_fields_are_not_blamed_for_a_lockout(origin, tmp_path, refusal, word
     [
         ("limited", RateLimited, "Retry-After: 30.*Slow down"),
         ("once/page?setup", LockedOut, "límite de peticiones.*Too Many"),
-        ("once/error?setup", Refused, "Oops.*registro del servidor"),
+        ("once/error?setup", Refused, r"«Database error for \*\*\*».*registro del servidor"),
     ],
 )
 def test_the_proof_quotes_a_refused_setup_step(origin, tmp_path, path, error, words):
