@@ -43,7 +43,7 @@ PYTHON_VERSION = "3.14"
 TIMEOUT = int(
     os.environ.get("WINE_TIMEOUT", "300")
 )  # seconds; processes start slowly under Wine, so no test judges a time
-_PYTHONS = ("python.exe", "celery.exe", "flask.exe")
+_PYTHONS = ("python", "celery", "flask")
 BARE_PYTHON = r"C:\python;C:\python\Library\bin"  # the PATH before `activate`
 INSIDE = "INSIDE_WINE_NAMESPACES"
 ENVIRONMENT = {
@@ -153,8 +153,9 @@ def start_in_system(*command: str) -> subprocess.Popen[bytes]:
 
 def list_pythons() -> list[psutil.Process]:
     """Return the Windows Python processes. The PID namespace has only those of this run."""
-    processes = psutil.process_iter(["name", "status"])
-    return [item for item in processes if item.info["name"] in _PYTHONS and item.info["status"] != "zombie"]
+    running = (item for item in psutil.process_iter(["name", "status", "exe"]) if item.info["status"] != "zombie")
+    under_wine = (item for item in running if "wine" in Path(item.info["exe"] or "").name)
+    return [item for item in under_wine if item.info["name"].removesuffix(".exe") in _PYTHONS]
 
 
 def is_listening(port: int) -> bool:
