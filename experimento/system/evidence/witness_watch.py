@@ -82,21 +82,28 @@ class _StoredResults(EffectSource):
 
 
 class _UrlDuringLoad(EffectSource):
-    """A URL witness that does not log in while the load runs, since a second login might cancel the load's session."""
+    """A URL witness that borrows the load's session while the load runs, since a second login might cancel it.
+
+    It takes a renewed session only once that has served the load. If a session lasts for a few requests, the witness
+    could otherwise use it up before the request for which it was renewed.
+    """
 
     def __init__(self, system: System, witness: Witness, is_load_over: Callable[[], bool]) -> None:
         self._system = system
         self._witness = witness
         self._is_load_over = is_load_over
+        self._borrowed = system.session.credentials
 
     def __call__(self, ids: Collection[str]) -> Effects:
         from experimento.system.request.session import Session  # noqa: PLC0415 only a URL needs aiohttp
 
         session = self._system.session
         if not self._is_load_over():
-            credentials = session.credentials  # the load may have logged in again
+            latest = session.credentials
+            if latest and (latest.has_worked or not self._borrowed):
+                self._borrowed = latest
             session = Session((), self._system.folder)
-            session.credentials = credentials and replace(credentials)
+            session.credentials = self._borrowed and replace(self._borrowed)
         return sources.make_url_reader(self._witness, self._system.folder, session, respells=False)(ids)
 
 

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import threading
 import time
 import uuid
 
@@ -37,6 +38,7 @@ token = "{token}"
 [request]
 id.json = "/job/id"
 """
+JOB_WITNESS = "[[witness]]\nurl = '${URL}/api/jobs/{id}'\ntoken = '{token}'"
 FORM_LOGIN = """
 [[setup]]
 url = "${URL}/login"
@@ -165,12 +167,34 @@ def test_a_login_service_that_is_down_is_unreachable(system):
 
 def test_a_witness_shares_and_renews_the_session(portal, system, tmp_path):
     portal.uses = 4
-    described = system(API_LOGIN + "[[witness]]\nurl = '${URL}/api/jobs/{id}'\ntoken = '{token}'")
+    described = system(API_LOGIN + JOB_WITNESS)
     done = PreparedRun(RunSpec(described, ClosedModel(1, 10, 0), 60), Settings.load(), Console(quiet=True)).carry_out(
         tmp_path
     )
     assert (done.summary["accounting"]["available"], done.summary["accounting"]["unknown"]) == (10, 0)
     assert portal.logins == 5
+
+
+def test_a_witness_does_not_use_up_a_new_session_before_the_request_that_needed_it(system, tmp_path):
+    class SlowAfterLogin(Portal):
+        def api_jobs(self):
+            token = self._bearer()
+            if self.logins == 2 and self.sessions[token] == self.uses:
+                used_up.wait(0.3)  # time for several readings of the witness
+            return super().api_jobs()
+
+        def api_job(self, job):
+            if len(self.jobs) < 3 and self.sessions[self._bearer()] == self.uses:
+                self.sessions[self._bearer()] = 0
+                used_up.set()
+            return super().api_job(job)
+
+    used_up = threading.Event()
+    with serving(SlowAfterLogin(uses=2)) as portal:
+        described = system(API_LOGIN + JOB_WITNESS, URL=portal.url)
+        run = PreparedRun(RunSpec(described, ClosedModel(1, 3, 0), 60), Settings.load(), Console(quiet=True))
+        accounting = run.carry_out(tmp_path).summary["accounting"]
+    assert (accounting["available"], accounting["unknown"]) == (3, 0)
 
 
 def test_an_echoed_token_reaches_no_file_of_the_run(portal, system, tmp_path):
