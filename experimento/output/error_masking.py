@@ -20,6 +20,7 @@ from comun.secrets import MASK, mask
 from experimento.output.command_masking import FILE_NAME, split_command_words
 
 _MAX_SCRIPT_SIZE = 200_000  # bytes; a larger file is a program or data
+_SCRIPT_SUFFIXES = (".py", ".sh", ".bash", ".js", ".mjs", ".ts", ".rb", ".pl", ".php", ".ps1", ".bat", ".cmd")
 _WORD = re.compile(r"""[^\s'"`‘’“”«»()\[\]<>,;:=]*[^\s'"`‘’“”«»()\[\]<>,;:=.?!]""")
 _MASKS = re.compile(r"\*\*\*(?: \*\*\*)+")
 _HARMLESS = re.compile(r"-?\d{1,3}(?:\.\d)?(?:ms|s|%)?|\W+|[^\W\d]|--[a-z-]+|-[A-Za-z]|[A-Z]+(?:_[A-Z]+)+")
@@ -94,11 +95,16 @@ def _mask_line(line: str, known: Collection[str], folder: Path | None) -> str:
     return _MASKS.sub(MASK, _WORD.sub(mask_word, line))
 
 
-def _read_sentences(scripts: Iterable[Path]) -> Iterator[str]:
-    """Yield the sentences that some scripts print or raise. Unlike most passwords, a sentence has a space."""
-    for path in scripts:
+def _read_sentences(paths: Iterable[Path]) -> Iterator[str]:
+    """Yield the sentences that the scripts among some files print or raise. Unlike most passwords, they have a space.
+
+    Any other file is skipped: a log's line `error: wrong password girasol` looks like a statement, but holds values.
+    """
+    for path in paths:
         with suppress(OSError, ValueError, SuiteError):
             script = files.read_bytes(path.resolve(), _MAX_SCRIPT_SIZE).decode()
+            if path.suffix.lower() not in _SCRIPT_SUFFIXES and not script.startswith("#!"):
+                continue
             for statement in _PRINTING.finditer(script):
                 rest = statement["rest"]
                 strings = [string[2] for string in _STRING.finditer(rest)] or [rest.partition(";")[0]]

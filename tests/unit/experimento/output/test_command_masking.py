@@ -149,6 +149,17 @@ def test_an_output_keeps_the_sentences_that_the_command_or_its_script_wrote(tmp_
     assert mask_output("no replica remains", "echo 'no replica remains' >&2; exit 1") == "no replica remains"
 
 
+@pytest.mark.parametrize("name", ["app.log", "notes.txt", "log", "deploy.yaml"])
+def test_a_file_that_is_no_script_makes_no_word_known(tmp_path, name):
+    (tmp_path / name).write_text(line := "error wrong password girasol")
+    assert mask_output(line, f"cat {name}; exit 1", tmp_path) == "error wrong password ***"
+
+
+def test_a_script_without_a_suffix_is_known_by_its_first_line(tmp_path):
+    (tmp_path / "chaos").write_text("#!/bin/sh\necho 'no replica remains'\n")
+    assert mask_output("no replica remains", "./chaos", tmp_path) == "no replica remains"
+
+
 def test_the_output_that_an_earlier_release_stored_is_masked():
     assert (
         mask_stored_output("“mon” exited with code 2: config has pepino") == "“mon” exited with code 2: config has ***"
