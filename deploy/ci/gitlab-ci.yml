@@ -3,7 +3,7 @@
 # To live with a finding, run `experimento accept` after a local proof, and commit the experiment file.
 # Copy this job to .gitlab-ci.yml in the application's repository and set SUITE_GIT_URL.
 # The steps fit a repository with the files of examples/store: adapt the installation and the start to your application.
-# That example fails the job until you fix it as docs/tutorial-celery.md shows.
+# That example fails the job until you fix it as celery_proof/docs/tutorial-celery.md shows.
 availability:
   image: python:3.14
   services:

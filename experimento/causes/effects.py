@@ -10,7 +10,7 @@ OUTBOX = Advice(
     N_(
         "Use un outbox: guarde la tarea en una tabla, en la misma transacción que sus datos, y deje que otro proceso "
         "la publique y la marque después. `on_commit` no basta, porque la caída puede llegar justo tras el commit. "
-        "Pase a esa tarea cualquier correo o llamada (docs/es/remedies.md)."
+        "Pase a esa tarea cualquier correo o llamada (celery_proof/docs/es/remedies.md)."
     ),
     N_("Una tabla y un proceso más. La tarea llega algo más tarde y a veces dos veces, así que debe ser idempotente."),
 )
@@ -19,7 +19,7 @@ ONE_TRANSACTION = Advice(
     N_(
         "Haga esas escrituras en una sola transacción. Lo que no cabe en ella, como un archivo o una llamada, hágalo "
         "en una tarea que compruebe cada efecto por separado, y marque el trabajo como hecho solo al final "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("La transacción mantiene sus bloqueos más tiempo, y lo que queda fuera de ella puede repetirse."),
 )
@@ -28,7 +28,7 @@ RESUME_CLAIM = Advice(
     N_(
         "El trabajo se queda en un estado intermedio, como `processing`. Reintente la tarea, y deje que su segunda "
         "ejecución continúe desde ese estado. O añada una tarea periódica que publique otra vez los trabajos antiguos, "
-        "o los marque como fallidos (docs/es/remedies.md)."
+        "o los marque como fallidos (celery_proof/docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
     runs_task_again=True,
@@ -38,7 +38,7 @@ CHOOSE_MAIL = Advice(
     N_(
         "Ningún código envía un correo exactamente una vez por SMTP. Si lo marca como enviado antes de enviarlo, una "
         "caída o un error lo pierde; si lo marca después, lo repite. Elija, y acepte ese resultado con `[[accept]]`; o "
-        "use la API de un proveedor que admita una clave de idempotencia (docs/es/remedies.md)."
+        "use la API de un proveedor que admita una clave de idempotencia (celery_proof/docs/es/remedies.md)."
     ),
     N_("El correo se pierde o se repite alguna vez, aunque solo si el fallo llega entre el envío y la marca."),
 )
@@ -47,7 +47,7 @@ MARK_EACH_ITEM = Advice(
     N_(
         "Marque cada elemento como hecho justo después de enviarlo, con su propio commit, y omita los ya marcados. "
         "Una tarea por elemento también necesita esa marca, porque se publica de nuevo. A una llamada HTTP le basta "
-        "una cabecera `Idempotency-Key` fija por elemento (docs/es/remedies.md)."
+        "una cabecera `Idempotency-Key` fija por elemento (celery_proof/docs/es/remedies.md)."
     ),
     N_("Una escritura por elemento. Sin una clave de idempotencia, aún puede repetirse el que estaba en curso."),
 )
@@ -64,7 +64,7 @@ SEND_IDEMPOTENCY_KEY = Advice(
     N_(
         "Envíe con la llamada una cabecera `Idempotency-Key` que sea igual en cada ejecución, como el id del pedido, "
         "y marque el trabajo como hecho solo después. En un cobro periódico, añada el periodo. A un `PUT` le basta una "
-        "URL que no cambie (docs/es/remedies.md)."
+        "URL que no cambie (celery_proof/docs/es/remedies.md)."
     ),
     N_("El otro servicio debe respetar esa clave, y suele recordarla solo un tiempo limitado."),
 )
@@ -73,7 +73,7 @@ UNIQUE_KEY = Advice(
     N_(
         "Dé a la fila una clave única, como el id del pedido, y use `get_or_create` o `ON CONFLICT DO NOTHING` "
         "(`INSERT IGNORE` en MySQL). Sume a un contador solo junto con esa inserción, y cambie un estado solo desde el "
-        "anterior (docs/es/remedies.md)."
+        "anterior (celery_proof/docs/es/remedies.md)."
     ),
     N_("Un índice único más, y una migración que antes debe quitar los duplicados."),
 )
@@ -81,7 +81,7 @@ FIXED_NAME = Advice(
     "fixed_name",
     N_(
         "Escriba bajo un nombre fijo, como el id del pedido, para que una segunda ejecución sustituya lo escrito. O "
-        "marque el trabajo como hecho, y omítalo la segunda vez (docs/es/remedies.md)."
+        "marque el trabajo como hecho, y omítalo la segunda vez (celery_proof/docs/es/remedies.md)."
     ),
     N_("Con una marca, una caída entre la escritura y la marca aún la repite."),
 )
@@ -90,7 +90,7 @@ OUTLAST_LOCK = Advice(
     N_(
         "La ejecución muerta dejó una clave en Redis. Si es un bloqueo, dele una caducidad y llame a "
         "`self.retry()` mientras exista, en vez de terminar; los reintentos deben durar más que esa caducidad. Si "
-        "marca el trabajo como hecho, escríbala al final (docs/es/remedies.md)."
+        "marca el trabajo como hecho, escríbala al final (celery_proof/docs/es/remedies.md)."
     ),
     N_("La tarea espera a que caduque el bloqueo, y puede repetir lo que ya hizo."),
     runs_task_again=True,

@@ -19,8 +19,8 @@ KEEP_KEY = Advice(
     "keep_key",
     N_(
         "Envíe una cabecera `Idempotency-Key` que sobreviva al reintento: derívela del id del pedido, y no la genere "
-        "dentro de la tarea (docs/es/remedies.md). Cada destinatario o elemento necesita la suya. Si el servicio no "
-        "admite claves, acepte la repetición."
+        "dentro de la tarea (celery_proof/docs/es/remedies.md). Cada destinatario o elemento necesita la suya. Si el "
+        "servicio no admite claves, acepte la repetición."
     ),
     N_(
         "El otro servicio debe respetar esa clave, y recordarla hasta el último reintento. Cada llamada distinta "
@@ -31,7 +31,7 @@ KEEP_ADDRESS = Advice(
     "keep_address",
     N_(
         "Un `PUT` solo es idempotente con la misma URL y el mismo contenido. Derive el nombre del objeto del id del "
-        "pedido, y no lo genere dentro de la tarea (docs/es/remedies.md)."
+        "pedido, y no lo genere dentro de la tarea (celery_proof/docs/es/remedies.md)."
     ),
     N_("Cada intento sobrescribe lo que subió el anterior."),
 )
@@ -41,7 +41,7 @@ NARROW_RETRY = Advice(
         "Tras un timeout o una conexión rota, el efecto puede haber ocurrido. Limite `autoretry_for`, el `except` o "
         "los reintentos del cliente a los errores en que no ocurrió, como `ConnectionRefusedError` en un correo. "
         "`ConnectionError` y `SMTPException` incluyen los cortes. O acepte la repetición con `[[accept]]` "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Los demás errores ya no se reintentan, así que alguien debe revisar esos fallos."),
 )
@@ -50,7 +50,7 @@ SEPARATE_MAIL = Advice(
     N_(
         "Tras un timeout o una conexión rota, el correo puede haber salido: reintentar lo repite, y rendirse deja el "
         "resto sin hacer. Envíelo desde una tarea propia, que solo reintente `ConnectionRefusedError`, y publíquela "
-        "al final (docs/es/remedies.md)."
+        "al final (celery_proof/docs/es/remedies.md)."
     ),
     N_("Una tarea más. Alguien debe revisar sus demás fallos."),
 )
@@ -59,7 +59,7 @@ OUTLAST_WAIT = Advice(
     N_(
         "Una clave caduca antes de la siguiente ejecución. Si marca el trabajo como hecho, dele una caducidad mayor "
         "que todos los reintentos, el plazo de visibilidad y el intervalo de una tarea periódica, o guarde la marca "
-        "en una fila (docs/es/remedies.md)."
+        "en una fila (celery_proof/docs/es/remedies.md)."
     ),
     N_("Las marcas ocupan memoria durante más tiempo."),
 )
@@ -68,7 +68,7 @@ END_BEFORE_LIMIT = Advice(
     N_(
         "Dele a la llamada un `timeout` menor que el límite de tiempo de la tarea. O ponga un `soft_time_limit` menor "
         "que `time_limit`, y registre el fallo al recibir `SoftTimeLimitExceeded`: el límite duro no ejecuta ningún "
-        "`except Exception` (docs/es/remedies.md)."
+        "`except Exception` (celery_proof/docs/es/remedies.md)."
     ),
     N_("Una llamada lenta falla antes. Solo el pool prefork tiene límite blando."),
 )
@@ -76,7 +76,7 @@ TASK_PER_EFFECT = Advice(
     "task_per_effect",
     N_(
         "Un reintento repite todo lo anterior a la línea que falló. Use una tarea para cada efecto, o anote cada "
-        "efecto hecho y omítalo la segunda vez (docs/es/remedies.md)."
+        "efecto hecho y omítalo la segunda vez (celery_proof/docs/es/remedies.md)."
     ),
     N_("Más tareas y mensajes, o una marca por efecto. Si lo que falla es la marca, el efecto aún se repite."),
 )
@@ -84,7 +84,8 @@ SKIP_SECOND_MESSAGE = Advice(
     "skip_second_message",
     N_(
         "La tarea se publicó dos veces, como hace el propio Celery si se pierde la respuesta del broker. Reclame el "
-        "trabajo de forma atómica antes de hacerlo, o acepte la repetición con `[[accept]]` (docs/es/remedies.md)."
+        "trabajo de forma atómica antes de hacerlo, o acepte la repetición con `[[accept]]` "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Una marca por trabajo. Si la tarea falla tras reclamarlo, debe liberarlo."),
 )
@@ -92,7 +93,8 @@ SURFACE_ERROR = Advice(
     "surface_error",
     N_(
         "Deje salir el error, reinténtelo, o guarde el fallo en una fila. En una llamada HTTP, compruebe el estado "
-        "con `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
+        "con `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("El error interrumpe lo que sigue, y un reintento repite lo anterior."),
     runs_task_again=True,
@@ -102,7 +104,8 @@ RECORD_FAILURE = Advice(
     N_(
         "Guarde el fallo en la fila, como un estado `failed`, o deshaga allí lo ya escrito para que otra ejecución "
         "retome el trabajo. Dejar salir el error no basta, porque esa escritura se queda. En una llamada HTTP, "
-        "use `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` (docs/es/remedies.md)."
+        "use `raise_for_status()`. Si el efecto es opcional, acéptelo con `[[accept]]` "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Alguien debe revisar los fallos guardados. Si se retoma el trabajo, un timeout puede repetir el efecto."),
     runs_task_again=True,
@@ -112,7 +115,7 @@ RETRY_WRITE = Advice(
     N_(
         "Dejar salir el error no basta, porque lo anterior ya ocurrió. Cierre la conexión y reintente solo esa "
         "escritura, o llévela a una tarea propia con `autoretry_for`. Si es opcional, acéptelo con `accept` "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Si se pierde la respuesta, la escritura se repite, así que debe ser idempotente."),
 )
@@ -128,7 +131,8 @@ RELEASE_ON_FAILURE = Advice(
     "release_on_failure",
     N_(
         "Restaure el estado, o libere el bloqueo, en `finally`, `except` u `on_failure`. Como eso también puede "
-        "fallar, deje que otra ejecución retome el trabajo, y dé una caducidad a los bloqueos (docs/es/remedies.md)."
+        "fallar, deje que otra ejecución retome el trabajo, y dé una caducidad a los bloqueos "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
     runs_task_again=True,
@@ -137,7 +141,8 @@ NAME_OWNER = Advice(
     "name_owner",
     N_(
         "Si se pierde la respuesta, la tarea ha reclamado el trabajo sin saberlo, y ningún `finally` lo libera. Guarde "
-        "el id de la tarea en el bloqueo o en la fila, y siga adelante si ya tiene ese id (docs/es/remedies.md)."
+        "el id de la tarea en el bloqueo o en la fila, y siga adelante si ya tiene ese id "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Dos copias del mismo mensaje tienen el mismo id, así que ese bloqueo ya no las separa."),
 )
@@ -146,7 +151,7 @@ FIX_HANDLER = Advice(
     N_(
         "El código que trata el error lanza otro, y no termina. Corrija esa línea. Tras un error de la base de "
         "datos, llame antes a `session.rollback()` en SQLAlchemy; en Django, salga de `atomic()` y cierre la conexión "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Si la base de datos sigue caída, solo un reintento o una tarea periódica puede corregir el estado."),
 )
@@ -155,7 +160,7 @@ PUBLISH_RETRY = Advice(
     N_(
         "Corrija lo que impide publicar el reintento. Si es el bloqueo de publicación de la propia tarea, como el de "
         "celery-once, omítalo cuando las opciones tengan `retries`. Si son los argumentos, deben poder serializarse "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("El reintento repite lo ya hecho, así que debe ser idempotente."),
     runs_task_again=True,
@@ -164,7 +169,7 @@ OUTLAST_RETRIES = Advice(
     "outlast_retries",
     N_(
         "Un reintento conserva la caducidad de la tarea. Haga que `expires` supere la suma de todas las esperas entre "
-        "reintentos, o quítelo (docs/es/remedies.md)."
+        "reintentos, o quítelo (celery_proof/docs/es/remedies.md)."
     ),
     N_("La tarea puede ejecutarse más tarde de lo que hoy se permite."),
     runs_task_again=True,
@@ -173,7 +178,7 @@ CONTINUE_BATCH = Advice(
     "continue_batch",
     N_(
         "Un elemento que falla no debe detener a los demás. Capture su error dentro del bucle, guarde el fallo en su "
-        "fila y siga con el siguiente (docs/es/remedies.md)."
+        "fila y siga con el siguiente (celery_proof/docs/es/remedies.md)."
     ),
     N_("Alguien debe revisar los elementos que fallaron."),
 )
@@ -181,7 +186,7 @@ REDO_IN_SWEEPER = Advice(
     "redo_in_sweeper",
     N_(
         "Una tarea de barrido marca el trabajo como hecho, sin su correo o su llamada. Haga que lo ejecute de nuevo, "
-        "o que lo marque como `failed` (docs/es/remedies.md)."
+        "o que lo marque como `failed` (celery_proof/docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
     runs_task_again=True,
@@ -191,7 +196,7 @@ MARK_LAST = Advice(
     N_(
         "Otra ejecución encuentra lo que escribió la primera, y da el trabajo por hecho. Compruebe cada efecto por "
         "separado, y marque el trabajo como hecho solo al final, para que un reintento haga lo que falta "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("La siguiente ejecución repite lo ya hecho, así que debe ser idempotente."),
     runs_task_again=True,
@@ -200,7 +205,7 @@ RETRY_SAFELY = Advice(
     "retry_safely",
     N_(
         "Añada este error a `autoretry_for`, y haga que el reintento no repita lo ya hecho: una tarea por efecto, o "
-        "una clave de idempotencia. O deshaga lo hecho en `on_failure` (docs/es/remedies.md)."
+        "una clave de idempotencia. O deshaga lo hecho en `on_failure` (celery_proof/docs/es/remedies.md)."
     ),
     N_("Sin idempotencia, el reintento cambia el trabajo a medias por un efecto doble."),
     runs_task_again=True,
@@ -210,7 +215,7 @@ RETRY_WITH_KEY = Advice(
     N_(
         "Añada ese error a `autoretry_for`, con `retry_backoff=True`, o guarde el fallo en una fila. Un reintento "
         "puede repetir una llamada HTTP, y eso es grave: envíe a la vez una cabecera `Idempotency-Key` derivada del id "
-        "del pedido. Repetir un correo cuya respuesta se perdió tiene gravedad baja (docs/es/remedies.md)."
+        "del pedido. Repetir un correo cuya respuesta se perdió tiene gravedad baja (celery_proof/docs/es/remedies.md)."
     ),
     N_("El otro servicio debe respetar esa clave. Alguna vez, un correo llega dos veces."),
     runs_task_again=True,
@@ -219,7 +224,8 @@ RETRY_IN_HANDLER = Advice(
     "retry_in_handler",
     N_(
         "El código captura el error y anota un fallo, aunque una parte del trabajo ya ocurrió. Reintente en ese "
-        "`except` sin repetir lo hecho, con una clave de idempotencia, o deshágalo allí (docs/es/remedies.md)."
+        "`except` sin repetir lo hecho, con una clave de idempotencia, o deshágalo allí "
+        "(celery_proof/docs/es/remedies.md)."
     ),
     RETRY_SAFELY.price,
     runs_task_again=True,
@@ -228,7 +234,7 @@ DEFER_TO_OUTBOX = Advice(
     "defer_to_outbox",
     N_(
         "Nada reintenta una vista. Guarde el trabajo pendiente en un outbox, en la misma transacción que sus datos, "
-        "y deje que otro proceso lo termine (docs/es/remedies.md)."
+        "y deje que otro proceso lo termine (celery_proof/docs/es/remedies.md)."
     ),
     N_("Una tabla y un proceso más. La tarea llega algo más tarde y a veces dos veces, así que debe ser idempotente."),
 )

@@ -11,7 +11,7 @@ LOCK_BEFORE_CHECK = Advice(
         "En la tarea que hace el trabajo, bloquee la fila con `SELECT … FOR UPDATE`, o tome un bloqueo que dure hasta "
         "después del commit, y compruebe luego si está hecho: lo leído antes del bloqueo ya no vale. O reclámelo con "
         "un `UPDATE` condicional, y siga solo si cambió una fila; si el trabajo falla, deshaga ese cambio "
-        "(docs/es/diagnose.md)."
+        "(celery_proof/docs/es/diagnose.md)."
     ),
     N_("Un bloqueo debe durar todo el trabajo. Si la tarea muere tras reclamarlo, el trabajo se pierde."),
 )
@@ -20,7 +20,7 @@ LOCK_ATOMICALLY = Advice(
     N_(
         "Compruebe y tome el bloqueo en un solo paso, y siga solo si ese paso lo consigue: `cache.add`, `SET … NX`, "
         "un `UPDATE` condicional o una fila con clave única. Para un archivo, use `open(ruta, 'x')` "
-        "(docs/es/remedies.md)."
+        "(celery_proof/docs/es/remedies.md)."
     ),
     N_("Una ejecución que muere deja su bloqueo, así que este debe caducar."),
 )
@@ -41,7 +41,8 @@ CHECK_UNSEEN_DATA = Advice(
     "check_unseen_data",
     N_(
         "El agente no ve qué hicieron ahí las dos ejecuciones. Solo lee el SQL que pasa por Django, SQLAlchemy o "
-        "`sqlite3` (docs/es/crash-proof-rules.md). Revise los datos que dejó la prueba y, si están bien, use `accept`."
+        "`sqlite3` (celery_proof/docs/es/crash-proof-rules.md). Revise los datos que dejó la prueba y, si están bien, "
+        "use `accept`."
     ),
     N_("La prueba no verá una carrera nueva en esas líneas."),
 )
@@ -74,7 +75,7 @@ WRITE_BEFORE_PUBLISHING = Advice(
     N_(
         "Haga esa escritura, y su commit, antes de publicar la tarea. Para guardar su id, genérelo antes y páselo en "
         "`apply_async(task_id=…)`. O escriba solo las columnas que la tarea no toca, como con "
-        "`save(update_fields=[…])` (docs/es/remedies.md)."
+        "`save(update_fields=[…])` (celery_proof/docs/es/remedies.md)."
     ),
     N_("Si la publicación falla después, los datos nombran una tarea que no existe."),
 )

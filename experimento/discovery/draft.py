@@ -249,7 +249,8 @@ class Draft:
             if worker.is_alive is None:
                 self.missing(_("No se encontró el proceso del trabajador {node}: está en un contenedor o en otra "
                                "máquina. Añada un [[process]] con las órdenes «stop», «kill», «start» y «exec»: "
-                               "docs/es/diagnose.md tiene la receta para Compose.", node=node))  # fmt: skip
+                               "celery_proof/docs/es/diagnose.md tiene la receta para Compose.",
+                               node=node))  # fmt: skip
             if worker.key not in local:
                 continue
             keys, remark, is_complete, is_guess = describe.describe_worker(
@@ -324,7 +325,7 @@ class Draft:
         else:
             how = _("No se encontró el proceso del servidor web, así que «diagnose --prove» no lo examinará. Añada un "
                     "[[process]] llamado «web», con «start»; si está en un contenedor, también con «stop», «kill» y "
-                    "«exec» (docs/es/diagnose.md).")  # fmt: skip
+                    "«exec» (celery_proof/docs/es/diagnose.md).")  # fmt: skip
             self.missing(how)
             example = {"name": "web", "pid_file": "web.pid", "part": "group", "start": "…"}
             self.lines += _comment_out(toml_text.format_table("[[process]]", example, {"": how}))

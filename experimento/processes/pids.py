@@ -179,7 +179,8 @@ def _find_container_pid(process: Process) -> int:
     raise SuiteError(
         _(
             "el PID {pid} del contenedor «{name}» no es suyo en esta máquina, como ocurre con Docker Desktop o un "
-            "motor remoto. En lugar de «container», ponga «stop», «kill», «start» y «exec» (docs/es/diagnose.md).",
+            "motor remoto. En lugar de «container», ponga «stop», «kill», «start» y «exec» "
+            "(celery_proof/docs/es/diagnose.md).",
             pid=pid,
             name=process.container,
         )

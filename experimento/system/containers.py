@@ -108,7 +108,7 @@ def describe_unreadable_journals(system: System) -> str:
         _(
             "no hay permiso para leer {path}: los diarios son privados del usuario del trabajador. Ejecute ambos con "
             'el mismo usuario; en Compose, con user: "{uid}:{gid}" y una carpeta de diarios nueva, creada por usted '
-            "(docs/es/diagnose.md)",
+            "(celery_proof/docs/es/diagnose.md)",
             path=path,
             uid=os.getuid(),
             gid=os.getgid(),

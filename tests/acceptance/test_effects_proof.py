@@ -1,4 +1,4 @@
-"""`diagnose --prove` between effects, and the remedies of docs/remedies.md as they are printed."""
+"""`diagnose --prove` between effects, and the remedies of celery_proof/docs/remedies.md as they are printed."""
 
 import sqlite3
 from collections import Counter

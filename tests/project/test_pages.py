@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from comun.installation import ROOT
+from tests.support.manual import MANUAL_FOLDERS
 
 PAGES = [
-    *sorted((ROOT / "docs").glob("*.md")),
-    *sorted((ROOT / "docs" / "es").glob("*.md")),
+    *(page for folder in MANUAL_FOLDERS for pattern in ("*.md", "es/*.md") for page in sorted(folder.glob(pattern))),
     *ROOT.glob("README*.md"),
     *ROOT.glob(".github/*.md"),
 ]
@@ -28,6 +28,7 @@ READERS += tuple(f"examples/replicas/{name}" for name in ("tactics.toml", "heart
 MADE += ("examples/replicas/monitor.log",)
 COMMAND = re.compile(r"(?m)^\$ .*")  # the rest of a console block is output, which names the reader's files
 PATH = re.compile(r"(?<![\w/.:-])(?:[\w.-]+/)+(?:[\w.-]*\.[a-z]\w*)?(?![\w/])")  # of no address; a folder ends in `/`
+REFERENCE = re.compile(r"(?<![\w/])(?:celery_proof/)?docs/[\w/-]+\.md(?:#[\w-]+)?")
 
 
 @pytest.fixture(scope="module")
@@ -97,7 +98,7 @@ def test_every_link_leads_to_a_file_and_a_heading() -> None:
 def test_every_page_that_a_message_or_a_comment_names_exists(modules):
     patterns = ("comun/i18n/**/*.po", "deploy/**/*", "examples/*/*.toml", "compose.yaml", "CHANGELOG.md")
     texts = [path.read_text() for pattern in patterns for path in ROOT.glob(pattern) if path.is_file()]
-    references = set(re.findall(r"(?<![\w/])docs/[\w/-]+\.md(?:#[\w-]+)?", "\n".join([*texts, *modules.values()])))
+    references = set(REFERENCE.findall("\n".join([*texts, *modules.values()])))
 
     def exists(reference):
         path, _hash, anchor = reference.partition("#")
@@ -110,3 +111,10 @@ def test_every_page_that_a_message_or_a_comment_names_exists(modules):
 def test_the_index_lists_every_page(folder: str) -> None:
     index = (ROOT / folder / "README.md").read_text()
     assert [page.name for page in (ROOT / folder).glob("*.md") if f"({page.name})" not in index] == ["README.md"]
+
+
+@pytest.mark.parametrize("language", ["", "es"])
+def test_the_index_lists_every_page_of_the_proof(language: str) -> None:
+    index = (ROOT / "docs" / language / "README.md").read_text()
+    pages = [page.relative_to(ROOT).as_posix() for page in (ROOT / "celery_proof" / "docs" / language).glob("*.md")]
+    assert [page for page in pages if f"../{page})" not in index] == []

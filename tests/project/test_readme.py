@@ -7,11 +7,16 @@ from itertools import zip_longest
 import pytest
 
 from comun.installation import ROOT
+from tests.support.manual import MANUAL_FOLDERS
 
 PAIRS = {"README": (ROOT / "README.md", ROOT / "README.en.md")}  # the Spanish page and the English one
 PAIRS["celery_proof"] = (ROOT / "celery_proof" / "README.md", ROOT / "celery_proof" / "README.en.md")
 PAIRS["examples"] = (ROOT / "examples" / "README.md", ROOT / "examples" / "README.en.md")
-PAIRS |= {f"es/{page.stem}": (page, ROOT / "docs" / page.name) for page in sorted((ROOT / "docs" / "es").glob("*.md"))}
+PAIRS |= {
+    f"es/{page.stem}": (page, folder / page.name)
+    for folder in MANUAL_FOLDERS
+    for page in sorted(folder.glob("es/*.md"))
+}
 BLOCK = re.compile(r"^```(\w*)\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 COMMENTED = ("bash", "bat", "nginx")
 COMMAND = re.compile(r"(?:…|make|python|redis-cli|celery|flask|kill|ulimit|[A-Z_]+=\S+) .+")

@@ -43,6 +43,7 @@ from tests.support import forks
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import free_port, wait_until
 
+MANUAL_FOLDERS = (ROOT / "docs", ROOT / "celery_proof" / "docs")
 COLUMNS = 80
 SHOWN_FOLDER = "/home/you/suite"
 MONITOR_PORT = 5000
@@ -235,10 +236,11 @@ class Page:
 
 
 def find_page(name: str, language: str) -> Path:
-    """Return the file of a page of docs/, or of `README` or `examples/README`."""
+    """Return the file of a page of docs/ or celery_proof/docs/, or of `README` or `examples/README`."""
     if name.endswith("README"):
         return ROOT / f"{name}{'.en' if language == 'en' else ''}.md"
-    return ROOT / "docs" / ("" if language == "en" else language) / f"{name}.md"
+    pages = [folder / ("" if language == "en" else language) / f"{name}.md" for folder in MANUAL_FOLDERS]
+    return next(page for page in pages if page.exists())
 
 
 def _list_commands(name: str, language: str, sections: Sequence[str] = ()) -> dict[int, str]:

@@ -1,4 +1,4 @@
-"""A Django shop made of the code in docs/remedies.md. Its truth is its database, a mail sink and an HTTP sink."""
+"""A Django shop made of celery_proof/docs/remedies.md's code. Its truth is its database, and mail and HTTP sinks."""
 
 import json
 import re
@@ -64,7 +64,7 @@ CELERY_BEAT_SCHEDULE = {{"relay": {{"task": "shop.tasks.relay", "schedule": 2.5}
 
 
 def _read_section(heading):
-    return (ROOT / "docs" / "remedies.md").read_text("utf-8").split(f"## {heading}\n")[1].split("\n## ")[0]
+    return (ROOT / "celery_proof/docs/remedies.md").read_text("utf-8").split(f"## {heading}\n")[1].split("\n## ")[0]
 
 
 def read_tables(heading):

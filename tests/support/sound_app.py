@@ -1,4 +1,4 @@
-"""Celery tasks that survive any one crash or error, each by a remedy of docs/remedies.md.
+"""Celery tasks that survive any one crash or error, each by a remedy of celery_proof/docs/remedies.md.
 
 `BROKER` is the broker and the store, and `PARTNER` takes the calls. As a program, with a port, it is a web server.
 """

@@ -16,7 +16,8 @@ WEAK_BASELINES = {  # these are notes; a stored diagnosis may have them under "N
     "no_work": N_(
         "No hubo efectos en {tasks}, así que no se provocó ningún fallo. `[put] prepare` debe crear en cada petición "
         "algo que la tarea procese, como una fila con la antigüedad necesaria. Compruebe también que no queda tomado "
-        "ningún bloqueo. Los resultados del propio Celery no cuentan como efectos (docs/es/crash-proof-rules.md)."
+        "ningún bloqueo. Los resultados del propio Celery no cuentan como efectos "
+        "(celery_proof/docs/es/crash-proof-rules.md)."
     ),
     "idle_tasks": N_(
         "Ninguna tarea tuvo efectos ({tasks}), así que no se probó su trabajo. Si la petición sirve una sola vez, cree "

@@ -1,4 +1,4 @@
-"""Name the harm of an injected error, by the table "Harm" of `docs/harm.md`.
+"""Name the harm of an injected error, by the table "Harm" of `celery_proof/docs/harm.md`.
 
 `handling` has separated the work from the error handlers, and `excuses` has taken out the harmless differences.
 A repeat is then always harm, but a missing effect is often right: a task may fail visibly, or record its failure.

@@ -1,7 +1,7 @@
 """Find a fault's *occasion*: what it takes for that fault to happen in production, such as a deploy or an outage.
 
-This is the column "what it takes" of `docs/harm.md`, which `rating` combines with the damage. It depends only on the
-requests without a fault. So `--severity high` knows it before a trial, and skips the trials that cannot be high.
+This is the column "what it takes" of `celery_proof/docs/harm.md`, which `rating` combines with the damage. It depends
+only on the requests without a fault, so `--severity high` skips beforehand the trials that cannot be high.
 """
 
 from collections import defaultdict

@@ -1,4 +1,4 @@
-"""Give each harm of a trial its severity, by the table "Severity" of `docs/harm.md`. This is the judge's last step.
+"""The judge's last step: give each harm its severity, by the table "Severity" of `celery_proof/docs/harm.md`.
 
 A `Rating` has that table's two columns. The *occasion* is "what it takes", and comes from `occasion`. The *damage* is
 "what it leaves", and is found here. `model/severity.py` says which of each are high.

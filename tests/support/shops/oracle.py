@@ -20,7 +20,7 @@ _FAULTS = {  # that every call of a kind can meet
 
 
 class Verdict(StrEnum):
-    """The rows of the table in docs/harm.md, the cases that it leaves open, and those that may stay undecided."""
+    """The rows of celery_proof/docs/harm.md's table, the cases that it leaves open, and those that may be undecided."""
 
     COMPLETE = "complete"
     REPEATED = "repeated"
