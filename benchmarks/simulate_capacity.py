@@ -18,7 +18,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from benchmarks.processes import Model, groups_of, independent
 from benchmarks.simulate_verdicts import shown
 from experimento.capacity.search import LoadProbe, search_capacity
-from experimento.cli.capacity import count_probe_requests
+from experimento.cli.capacity_search import count_probe_requests
 from experimento.stats.requirements import parse_requirement
 from experimento.stats.verdict import Verdict, decide_verdict
 

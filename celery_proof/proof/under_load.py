@@ -28,7 +28,6 @@ from experimento.processes.find import check_single_broker, is_table_running, re
 from experimento.processes.pids import list_process_tree
 from experimento.system.reading import System
 
-DEFAULT_RATE = 2.0  # requests per second, unless the file has a rate
 _SHORTEST_LOAD = 15.0  # seconds per fault, by default
 _LONGEST_LOAD = 120.0
 _REQUESTS = 8  # the requests to aim for in each fault's load, within those durations

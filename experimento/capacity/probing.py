@@ -13,10 +13,11 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from experimento.capacity.queue_growth import QueueTrend, measure_queue_trend
 from experimento.capacity.report import WarmUp, describe_outcome, falls_short, format_load, format_p99, get_probe_exit
-from experimento.capacity.search import MAX_PROBES, Capacity, LoadProbe
+from experimento.capacity.search import Capacity, LoadProbe
 from experimento.exits import Exit
 from experimento.judgement.measures import Measures, compute_hop_medians, measure_run
 from experimento.judgement.wording import qualify_if_partly_read
+from experimento.limits import MAX_PROBES
 from experimento.output.terminal import Paint, echo, plain
 from experimento.reports.run_report import EXIT_COLOURS
 from experimento.runs import run_folder

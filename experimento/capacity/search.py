@@ -13,9 +13,9 @@ from math import inf
 import numpy as np
 
 from experimento.capacity.queue_growth import QueueTrend
+from experimento.limits import MAX_PROBES
 from experimento.stats.intervals import Floats
 
-MAX_PROBES = 12
 HIGHEST = 100_000  # default maximum load
 TOLERANCE = 0.1  # the search ends when the likely upper bound is within this fraction of the lower one
 _STEP = 8  # maximum ratio between a probe and the highest load that has passed

@@ -84,9 +84,8 @@ class AvailabilityTest:
 
     def send_requests(self, expected: float, format_line: FormatLine) -> list[Record]:
         """Run the load, print a line for each request, and store the run. `expected` is the required percentage."""
-        # Imported here, so that --help and a mistyped option need not wait for the load generator.
-        from experimento.workload.load import ClosedModel  # noqa: PLC0415
-        from experimento.workload.run import RunSpec, run_and_report  # noqa: PLC0415
+        from experimento.workload.load import ClosedModel
+        from experimento.workload.run import RunSpec, run_and_report
 
         settings = Settings.load()
         requirements, self.limit = choose_test_requirements(self.texts, expected, self.described)
@@ -106,8 +105,8 @@ class AvailabilityTest:
     @property
     def is_refuted(self) -> bool:
         """Whether the verdict is "not met", or checks were lost. The seventh line must not say "cumple" then."""
-        from experimento.judgement.accounting import count_unallowed  # noqa: PLC0415 as above
-        from experimento.stats.verdict import Verdict  # noqa: PLC0415
+        from experimento.judgement.accounting import count_unallowed
+        from experimento.stats.verdict import Verdict
 
         summary = self._done.summary
         accounting = summary["accounting"]
@@ -116,9 +115,9 @@ class AvailabilityTest:
 
     def print_verdict(self) -> Exit:
         """Print the verdict with its interval, the report's path and the next command. Return the exit code."""
-        from experimento.comparison.suggestion import suggest_comparison  # noqa: PLC0415
-        from experimento.reports.run_report import list_brief_lines  # noqa: PLC0415 as above
-        from experimento.workload.next_step import describe_next_step  # noqa: PLC0415
+        from experimento.comparison.suggestion import suggest_comparison
+        from experimento.reports.run_report import list_brief_lines
+        from experimento.workload.next_step import describe_next_step
 
         done = self._done
         if not self.described:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from comun.config import env_files
 from comun.config.settings import Settings, is_configured
@@ -11,16 +12,10 @@ from comun.installation import ROOT
 from experimento.cli import localized
 from experimento.cli.options.common import targets_option
 from experimento.cli.options.quantities import Count
-from experimento.cli.unread_settings import describe_env_files
 from experimento.exits import Exit
-from experimento.supervision import broker as embedded
-from experimento.supervision import target_checks
-from experimento.supervision.foreground import supervise
-from experimento.supervision.plan import build_broker_spec
-from experimento.supervision.probes import Probes
-from experimento.supervision.running import build_monitor_url
-from experimento.supervision.startup_checks import apply_overrides, claim_var_dir, require_posix
-from experimento.supervision.targets_keeper import TargetsKeeper
+
+if TYPE_CHECKING:
+    from experimento.supervision.broker import Broker
 
 
 @localized.command(
@@ -34,6 +29,16 @@ from experimento.supervision.targets_keeper import TargetsKeeper
 )
 @targets_option
 def command(port: int | None, targets_file: Path | None) -> Exit:
+    from experimento.cli.unread_settings import describe_env_files
+    from experimento.supervision import broker as embedded
+    from experimento.supervision import target_checks
+    from experimento.supervision.foreground import supervise
+    from experimento.supervision.plan import build_broker_spec
+    from experimento.supervision.probes import Probes
+    from experimento.supervision.running import build_monitor_url
+    from experimento.supervision.startup_checks import apply_overrides, claim_var_dir, require_posix
+    from experimento.supervision.targets_keeper import TargetsKeeper
+
     require_posix()
     settings = target_checks.apply_targets_option(Settings.load(), targets_file)
     keeper = TargetsKeeper(settings) if settings.targets else None
@@ -55,7 +60,7 @@ def command(port: int | None, targets_file: Path | None) -> Exit:
     )
 
 
-def describe_connection(broker: embedded.Broker, settings: Settings) -> Iterator[str]:
+def describe_connection(broker: Broker, settings: Settings) -> Iterator[str]:
     """Yield how the roles reach the broker and, if it has a port, how another application does."""
     yield _("El broker está listo. Arranque ahora los demás procesos de la suite: lo encuentran por sí solos.")
     if settings.var_dir != (ROOT / "var").resolve() and "VAR_DIR" not in env_files.origins:

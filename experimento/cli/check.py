@@ -116,7 +116,7 @@ def command(
     if has_targets or env_files.is_about_suite(file):
         apply_env_files()
     if not has_targets:
-        from experimento.cli.check_experiment import check_experiment  # noqa: PLC0415
+        from experimento.cli.check_experiment import check_experiment
 
         return check_experiment(file, wait)
     if _is_experiment(file):
@@ -126,7 +126,7 @@ def command(
                 file=file,
             )
         )
-    from experimento.cli.check_targets import check_as_nagios_plugin, check_targets  # noqa: PLC0415
+    from experimento.cli.check_targets import check_as_nagios_plugin, check_targets
 
     return check_as_nagios_plugin(file, names) if nagios else check_targets(file, names, is_liveness=liveness)
 

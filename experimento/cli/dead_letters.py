@@ -3,21 +3,16 @@
 import json
 import sys
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 import rich.table
 
-from comun import store
 from comun.config.settings import Settings
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.messages import QUEUES
-from comun.messaging import queues
-from comun.messaging.dead_letters import DeadLetters, export_letter, is_truncated
 from comun.messaging.interface import Queues
-from comun.store import entries
-from comun.store.requirements import check_format
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.output import json_or_text
@@ -26,7 +21,9 @@ from experimento.exits import Exit
 from experimento.output.document import Styled, Table, Text
 from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.runs.legacy_messages import translate_stored_reason
-from experimento.supervision.running import explain_store_errors, find
+
+if TYPE_CHECKING:
+    from comun.messaging.dead_letters import DeadLetters
 
 Letter = dict[str, Any]
 
@@ -56,6 +53,14 @@ Letter = dict[str, Any]
 def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     if replaying + dropping + as_json > 1:
         raise click.UsageError(_("Elija una sola opción: --resend, --drop o --format json."))
+
+    from comun import store
+    from comun.messaging import queues
+    from comun.messaging.dead_letters import DeadLetters, export_letter
+    from comun.store import entries
+    from comun.store.requirements import check_format
+    from experimento.supervision.running import explain_store_errors, find
+
     settings = Settings.load()
     suite = find(settings)
     client = store.connect(suite.store, timeout=10)
@@ -114,6 +119,8 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
 
 def _find_obstacle(letter: Letter) -> str | None:
     """Return the reason a dead letter cannot be replayed, or None."""
+    from comun.messaging.dead_letters import is_truncated
+
     if is_truncated(letter):
         return _("se guardó recortado")
     if letter["queue"] not in QUEUES:

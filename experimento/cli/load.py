@@ -2,7 +2,7 @@
 
 import sys
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -15,15 +15,13 @@ from experimento.cli.options import system as system_options
 from experimento.cli.options.load import build_load_model, choose_arrival_option, choose_connection_mode, load_options
 from experimento.cli.options.quantities import Seconds
 from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
-from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import DeclaredOutage
-from experimento.system.reading import System
-from experimento.workload.next_step import describe_next_step
-from experimento.workload.run import RunSpec, run_and_report
+
+if TYPE_CHECKING:
+    from experimento.system.reading import System
 
 
 @localized.command(
@@ -89,6 +87,12 @@ def command(
     arrival_option = choose_arrival_option(ctx)
     settings = Settings.load()
     required = parse_requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
+
+    from experimento.comparison.suggestion import suggest_comparison
+    from experimento.reports.judge_folder import get_default_requirements
+    from experimento.workload.next_step import describe_next_step
+    from experimento.workload.run import RunSpec, run_and_report
+
     spec = RunSpec(
         model=build_load_model(arrival_option, model),
         system=system_options.choose_system(described, url, settings),

@@ -23,11 +23,11 @@ from experimento.exits import Exit
 from experimento.output.document import Table
 from experimento.output.terminal import echo, make_screen, to_rich_table
 from experimento.stats.outage import DeclaredOutage
-from experimento.stats.planning import PlanningGoal, make_goal
 from experimento.stats.requirements import parse_requirement
 from experimento.workload.arrivals import Arrivals
 
 if TYPE_CHECKING:
+    from experimento.stats.planning import PlanningGoal
     from experimento.system.reading import System
 
 _PARTS = (1, 0.7, 0.5, 0.3, 0.2, 0.1, 0.05, 0)  # points of the power curve, as fractions of the allowed failure rate
@@ -128,6 +128,9 @@ def command(
         raise click.UsageError(_("Un corte en tiempo necesita un ritmo: --rate, o una pausa mayor que cero."))
     model = {"rate": rate, "arrivals": arrivals} if rate else {"threads": threads, "pause": pause}
     load = {"outage": outage.text if outage else None, **model}
+
+    from experimento.stats.planning import make_goal
+
     goal = make_goal(target, (1 - confidence) / 2, load)
     if requests is None:
         requests = _print_sample_sizes(goal, expected or 1 - (1 - target) / 10, power, pace)
@@ -189,6 +192,8 @@ def _print_sample_sizes(goal: PlanningGoal, expected: float, power: float, pace:
 
 def _print_provable_targets(goal: PlanningGoal, load: Mapping[str, Any], requests: int, pace: float | None) -> None:
     """Print the targets that this number of requests can prove."""
+    from experimento.stats.planning import make_goal
+
     rows = []
     for target in sorted({*_TARGETS, goal.target}):
         target_goal = make_goal(target, goal.alpha, load)

@@ -48,7 +48,7 @@ def ask_if_attended(question: str) -> bool:
 def _wait_for_input(seconds: float) -> bool:
     """Return whether the user answers in time."""
     if sys.platform == "win32":  # there, `select` takes only sockets
-        import msvcrt  # noqa: PLC0415
+        import msvcrt
 
         deadline = time.monotonic() + seconds
         while not msvcrt.kbhit() and time.monotonic() < deadline:

@@ -4,7 +4,6 @@ import time
 
 import click
 
-from comun import store
 from comun.config.durations import spoken
 from comun.config.receptor_model import Model, parse
 from comun.config.settings import Settings
@@ -12,7 +11,6 @@ from comun.errors import SuiteError
 from comun.i18n.figures import percent
 from comun.i18n.language import N_, _
 from comun.inputs.quantities import AmbiguousQuantity
-from comun.store import receptor_choice
 from comun.text import clean
 from experimento.cli import localized
 from experimento.exits import Exit
@@ -59,6 +57,10 @@ def command(ctx: click.Context) -> Exit | None:
 @localized.argument("model", metavar=N_("[MODELO]"), required=False)
 def set_command(model: str | None) -> Exit:
     chosen = None if model is None else _parse_simulated(model)
+
+    from comun import store
+    from comun.store import receptor_choice
+
     settings = Settings.load()
     suite = running.find(settings)
     with running.explain_store_errors(suite, settings):
@@ -75,6 +77,9 @@ def set_command(model: str | None) -> Exit:
 
 def show(settings: Settings) -> Exit:
     """Print the active receptor model. Raises SuiteError."""
+    from comun import store
+    from comun.store import receptor_choice
+
     suite = running.find(settings)
     with running.explain_store_errors(suite, settings):
         client = store.connect(suite.store)

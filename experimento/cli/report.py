@@ -12,13 +12,13 @@ from experimento.cli.options import common as common_options
 from experimento.cli.options.output import file_option, format_option, warn_of_wrong_extension
 from experimento.cli.options.requirements import METRICS, outage, parse_requirements, require
 from experimento.exits import Exit
+from experimento.output import MARKUP_FORMATS
 from experimento.output.terminal import echo, shorten_path
-from experimento.reports import formats
-from experimento.reports.judge_folder import explain_changed_verdict, judge_folder, read_stored_verdict
-from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.latency import HOPS
 from experimento.stats.outage import DeclaredOutage
+
+FORMATS = ("text", "html", *MARKUP_FORMATS, "junit", "csv", "json")
 
 
 @localized.command(
@@ -49,8 +49,8 @@ from experimento.stats.outage import DeclaredOutage
 @localized.option("--diagnosis", "wants_diagnosis", is_flag=True, help=N_("Muestra el último diagnóstico de diagnose."))
 @require
 @outage
-@format_option(formats.FORMATS)
-@file_option(formats.FORMATS)
+@format_option(FORMATS)
+@file_option(FORMATS)
 def command(
     *,
     run: Path | None,
@@ -61,6 +61,10 @@ def command(
     out: Path | None,
     wants_diagnosis: bool,
 ) -> Exit:
+    from experimento.reports import formats
+    from experimento.reports.judge_folder import explain_changed_verdict, judge_folder, read_stored_verdict
+    from experimento.reports.run_report import print_report
+
     if run and run.suffix == ".html" and os.path.isfile(run):  # noqa: PTH113 - the path that a command printed
         run = run.parent
     is_load = not wants_diagnosis and os.path.isfile((run or runs / "latest") / records.PLAN)  # noqa: PTH113 - likewise
@@ -79,7 +83,7 @@ def command(
     summary = judge_folder(folder, required, outage)
     if out is not None:
         formats.write_report(out, formats.render(summary, form))
-        warn_of_wrong_extension(out, form, formats.FORMATS)
+        warn_of_wrong_extension(out, form, FORMATS)
     elif form == "text":
         print_report(summary)
     else:

@@ -11,8 +11,6 @@ from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.supervision.restart import send_signal, wait_for_replacement
-from experimento.supervision.running import require_running_suite
 
 
 @localized.command(
@@ -23,6 +21,9 @@ from experimento.supervision.running import require_running_suite
 )
 @localized.argument("name", metavar=N_("NOMBRE"))
 def command(name: str) -> Exit:
+    from experimento.supervision.restart import send_signal, wait_for_replacement
+    from experimento.supervision.running import require_running_suite
+
     settings = Settings.load()
     suite = require_running_suite(settings)
     if name not in suite.processes:

@@ -1,6 +1,7 @@
 """`python -m experimento test-alert`: send a test alert to every configured channel."""
 
 from collections.abc import Iterable
+from typing import TYPE_CHECKING
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
@@ -9,9 +10,9 @@ from comun.messages import Role
 from experimento.cli import localized
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.supervision.alert_trial import Delivery, ask_suite, send_test_alert
-from experimento.supervision.running import read_supervised
-from observatorio.watch.alerts.channels import channels
+
+if TYPE_CHECKING:
+    from experimento.supervision.alert_trial import Delivery
 
 
 @localized.command(
@@ -33,6 +34,10 @@ def command() -> Exit:
 
 
 def _try_channels(settings: Settings) -> Iterable[Delivery]:
+    from experimento.supervision.alert_trial import ask_suite, send_test_alert
+    from experimento.supervision.running import read_supervised
+    from observatorio.watch.alerts.channels import channels
+
     if alert_channels := channels(settings):
         return send_test_alert(alert_channels)
     suite = read_supervised(settings.var_dir)

@@ -11,10 +11,6 @@ from experimento.cli import localized
 from experimento.cli.options.quantities import Seconds
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.supervision.last_run import describe_restart
-from experimento.supervision.paused import is_paused
-from experimento.supervision.restart import send_signal
-from experimento.supervision.running import is_alive, read_supervised
 
 
 @localized.command(
@@ -27,6 +23,11 @@ from experimento.supervision.running import is_alive, read_supervised
     "--wait", type=Seconds(0, 3_600), default="2min", show_default=True, help=N_("Espera máxima a que se detenga.")
 )
 def command(wait: float) -> Exit:
+    from experimento.supervision.last_run import describe_restart
+    from experimento.supervision.paused import is_paused
+    from experimento.supervision.restart import send_signal
+    from experimento.supervision.running import is_alive, read_supervised
+
     settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = read_supervised(settings.var_dir)
     if suite is None or suite.pid is None:

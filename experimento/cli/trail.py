@@ -4,18 +4,16 @@ import json
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from comun import store
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable, SuiteError
 from comun.i18n.figures import decimal
 from comun.i18n.language import N_, _
 from comun.ids import parse_id
 from comun.ledger_format import LOGS
-from comun.store.outbox import Outbox
 from comun.text import clean
 from experimento.cli import localized
 from experimento.cli.options.common import logs_dir_option
@@ -23,9 +21,10 @@ from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.document import Table
 from experimento.output.terminal import echo, make_screen, to_rich_table
-from experimento.reconciliation import one_check
-from experimento.reconciliation.one_check import RecordedCheck
 from experimento.supervision.running import Running, find
+
+if TYPE_CHECKING:
+    from experimento.reconciliation.one_check import RecordedCheck
 
 
 @localized.command(
@@ -48,6 +47,9 @@ def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
         check_id = parse_id(text.strip().rpartition("/")[2].lower())  # also a pasted /status/<id> address
     except MalformedMessage as exc:
         raise click.UsageError(str(exc)) from exc
+
+    from experimento.reconciliation import one_check
+
     suite = find(Settings.load())
     logs_dir = logs_dir or suite.logs_dir
     check = one_check.read_check(logs_dir, check_id)
@@ -61,6 +63,9 @@ def command(text: str, logs_dir: Path | None, as_json: bool) -> Exit:
 
 
 def _explain_missing_check(suite: Running, logs_dir: Path, check_id: str) -> str:
+    from comun import store
+    from comun.store.outbox import Outbox
+
     with suppress(ConfigurationError, StoreUnavailable):
         if suite.pid is not None and Outbox(store.connect(suite.store)).holds(check_id):
             return _("La consulta {id} está en curso, y el log manager aún no ha anotado ningún salto.", id=check_id)

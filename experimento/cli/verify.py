@@ -21,9 +21,6 @@ from experimento.cli.options.output import json_or_text
 from experimento.exits import Exit
 from experimento.output.terminal import echo, make_screen
 from experimento.reconciliation.findings import END_TITLES, FINDING_TITLES, Kind, ReconciliationReport
-from experimento.reconciliation.verify import reconcile_all, reconcile_suite
-from experimento.supervision.external_workers import list_problems
-from experimento.supervision.running import explain_store_errors, find
 
 MAX_SAMPLES = 10  # findings of each kind in the table
 COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yellow", Kind.ALTERED: "cyan"}
@@ -48,6 +45,10 @@ COLOURS = {Kind.LOST: "red", Kind.DUPLICATED: "magenta", Kind.UNEXPECTED: "yello
 @logs_dir_option
 @json_or_text
 def command(ids: list[str] | None, logs_dir: Path | None, as_json: bool) -> Exit:
+    from experimento.reconciliation.verify import reconcile_all, reconcile_suite
+    from experimento.supervision.external_workers import list_problems
+    from experimento.supervision.running import explain_store_errors, find
+
     settings = Settings.load()
     suite = find(settings)
     if logs_dir is not None:

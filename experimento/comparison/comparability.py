@@ -1,9 +1,9 @@
 """Detect differences in load, settings, code or machine that could confound a comparison of runs."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from enum import StrEnum
 
 from comun.i18n.language import N_, _
+from experimento.comparison.aspects import Aspect
 from experimento.judgement.wording import format_setting
 from experimento.reports.provenance import LOCATION_SETTINGS, describe_commit, format_gibibytes
 from experimento.runs.edits import lacks_named_files
@@ -11,38 +11,6 @@ from experimento.runs.file_entries import read_service_commands
 from experimento.runs.models import Provenance
 from experimento.runs.run_folder import Run
 
-
-class Aspect(StrEnum):
-    """A respect in which runs can differ."""
-
-    LOAD = "load"
-    SETTINGS = "settings"
-    CODE = "code"
-    MACHINE = "machine"
-
-    @property
-    def text(self) -> str:
-        """The translated name, as used by `compare --changed`."""
-        return _(_NAMES[self])
-
-    @property
-    def differs(self) -> str:
-        """The sentence that reports a difference in this aspect."""
-        return _(_DIFFERS[self])
-
-
-_NAMES = {
-    Aspect.LOAD: N_("carga"),
-    Aspect.SETTINGS: N_("ajustes"),
-    Aspect.CODE: N_("código"),
-    Aspect.MACHINE: N_("máquina"),
-}
-_DIFFERS = {
-    Aspect.LOAD: N_("No llevaron la misma carga"),
-    Aspect.SETTINGS: N_("No se hicieron con los mismos ajustes"),
-    Aspect.CODE: N_("No se hicieron con el mismo código"),
-    Aspect.MACHINE: N_("No se hicieron en la misma máquina"),
-}
 LOAD_LABELS = {  # plan keys that define the load, with their labels
     "experiment": N_("sistema"),
     "request": N_("petición"),

@@ -14,7 +14,8 @@ from comun.messages import AVAILABILITY
 from comun.secrets import MASK
 from comun.text import clean
 from experimento.comparison import comparability
-from experimento.comparison.comparability import Aspect, format_value, get_provenance, is_suite_tested, read_aspect
+from experimento.comparison.aspects import Aspect
+from experimento.comparison.comparability import format_value, get_provenance, is_suite_tested, read_aspect
 from experimento.comparison.key_classes import KeyClass, classify, find_class
 from experimento.comparison.system_files import iter_uncompared_files, list_changed_files, list_digests
 from experimento.runs.edits import lacks_named_files

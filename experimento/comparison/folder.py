@@ -7,7 +7,7 @@ from pathlib import Path
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.comparison import comparability
-from experimento.comparison.comparability import Aspect
+from experimento.comparison.aspects import Aspect
 from experimento.comparison.history import MIN_HISTORY, Stretch, split_history
 from experimento.comparison.repetition import Key, collect_figures, select_common_figures
 from experimento.judgement.measures import measure_run

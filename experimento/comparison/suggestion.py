@@ -8,7 +8,8 @@ from pathlib import Path
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.quoting import quote_argument
-from experimento.comparison.comparability import Aspect, find_differences
+from experimento.comparison.aspects import Aspect
+from experimento.comparison.comparability import find_differences
 from experimento.comparison.differences import compare_experiments
 from experimento.comparison.sides import find_runs_by_fault
 from experimento.output.terminal import shorten_path

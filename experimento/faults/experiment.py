@@ -12,6 +12,7 @@ from typing import Any
 
 from comun.i18n.language import _
 from experimento.faults.catalogue import Fault
+from experimento.limits import LEAST_REPETITIONS, SUITE_PAUSE
 from experimento.runs.models import FileEntry
 
 ACTIONS = "experimento.faults.actions"
@@ -20,12 +21,8 @@ _CLASS = re.compile(r"^[\w.]+: (?:\w+\.[\w.]*[A-Z]\w*: )?")  # the classes that 
 INJECT = "inject"
 END = "undo"
 REPEAT = "repeat"
-LEAST_REPETITIONS = 20  # of a repeated fault, by default
 _WARM_UP = 1.0  # seconds of load before the repetitions begin
 _IN_FLIGHT_SECONDS = 1.0  # requests sent up to this many seconds before a fault may still be in flight
-
-
-STOCK_PAUSE = 2.0  # seconds; stock Celery handles about 80 checks a second, so 100 users must pause longer
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +46,7 @@ class FaultLoad:
     """The load that runs during a fault."""
 
     threads: int = 100
-    pause: float = 0.25  # seconds, on average
+    pause: float = SUITE_PAUSE  # seconds, on average
     seconds: float = 24.0  # total duration, if every request is answered immediately
     options: tuple[str, ...] = ()  # of the command `load`; empty: the closed model of the three fields above
     rate: float | None = None  # requests a second of an open model

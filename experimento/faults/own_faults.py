@@ -30,11 +30,12 @@ from experimento.faults.pairing import (
     pair_lines,
 )
 from experimento.faults.target import FaultScope
+from experimento.limits import MOST_REPETITIONS
 from experimento.runs import detection
 from experimento.runs.detection import FalseAlarm, Observations, Obstacle, Repetition, Sighting
 from experimento.sources import Clock
 from experimento.sources.lines import LinePattern
-from experimento.system.file.fault_tables import MOST_REPETITIONS, CommandFault, Monitor
+from experimento.system.file.fault_tables import CommandFault, Monitor
 from experimento.workload.load import MonotonicClock
 
 _IDLE_FACTOR = 20  # storing the observations delays the readings, so a pause this many times as long follows

@@ -12,9 +12,9 @@ from experimento.faults.verdict_text import count_deciding_repetitions, list_fur
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
+from experimento.limits import MOST_REPETITIONS
 from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.verdict import Verdict
-from experimento.system.file.fault_tables import MOST_REPETITIONS
 
 _MARGIN = 1.2  # of a sample's size
 _AFTER_INJECTION = 0.7  # share of the load that follows the injection

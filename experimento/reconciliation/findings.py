@@ -3,13 +3,15 @@
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from comun import ledger_format
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from comun.messages import Hop, Status
-from experimento.reconciliation.id_columns import Integers
+
+if TYPE_CHECKING:
+    from experimento.reconciliation.id_columns import Integers
 
 MAX_SAMPLES = 100  # samples kept per kind and source; all findings are counted
 MAX_CANDIDATES = 500  # maximum ids listed in one finding

@@ -3,15 +3,16 @@
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import ceil
-from typing import Any
-
-import numpy as np
-from numpy.typing import NDArray
+from typing import TYPE_CHECKING, Any
 
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs import quantities
+
+if TYPE_CHECKING:
+    import numpy as np
+    from numpy.typing import NDArray
 
 _MAX_REQUESTS = 1_000_000
 _SHORTEST = 0.001  # seconds
@@ -68,8 +69,10 @@ def count_affected_requests(outage: DeclaredOutage | None, intended: NDArray[np.
         return 1
     if outage.seconds is None:
         return outage.requests or 1
-    ends = np.searchsorted(intended, intended + round(outage.seconds * 1e6))
-    busiest = int((ends - np.arange(len(intended))).max())
+    from numpy import arange  # noqa: PLC0415 `--outage` is parsed without numpy
+
+    ends = intended.searchsorted(intended + round(outage.seconds * 1e6))
+    busiest = int((ends - arange(len(intended))).max())
     span = int(intended[-1] - intended[0])
     if busiest < len(intended) or not span:
         return busiest

@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from celery_proof.cli import diagnose as diagnose_cli
+from celery_proof.cli import diagnose_application
 from celery_proof.diagnosis import history
 from celery_proof.diagnosis.model import RiskState, judge_risks
 from experimento.causes.catalogue import Diagnosis
@@ -98,7 +99,7 @@ def test_journals_without_settings_are_a_configuration_error(app):
 def test_a_process_that_the_faults_left_dead_is_named(app, monkeypatch):
     deploy(app, settle=5)
     monkeypatch.chdir(app.folder)
-    monkeypatch.setattr(diagnose_cli, "run_proof", lambda *_arguments: stop_workers(app))
+    monkeypatch.setattr(diagnose_application, "run_proof", lambda *_arguments: stop_workers(app))
     options = ["--experiment", "experiment.toml", "--prove", "--runs", str(app.folder / "runs")]
     assert "«worker» ya no está en marcha" in CliRunner().invoke(diagnose_cli.command, options).output
 
@@ -107,7 +108,7 @@ def test_the_options_and_the_file_choose_between_crashes_and_errors(app, monkeyp
     deploy(app, settle=5)
     monkeypatch.chdir(app.folder)
     requests = []
-    monkeypatch.setattr(diagnose_cli, "run_proof", lambda _system, request, *_rest: requests.append(request))
+    monkeypatch.setattr(diagnose_application, "run_proof", lambda _system, request, *_rest: requests.append(request))
     file = app.folder / "experiment.toml"
     original = file.read_text()
 

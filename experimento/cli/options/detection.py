@@ -1,40 +1,26 @@
-"""The `--repeat` option of `faults`, and the plan of a repeated fault."""
+"""Plan a repeated fault from the options of `faults`."""
 
 from collections.abc import Sequence
-from functools import partial
 
 import click
 
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _
-from experimento.cli.options import common as common_options
-from experimento.cli.options.quantities import Count
+from comun.i18n.language import _
 from experimento.faults.detection import describe_missing_monitor
-from experimento.faults.experiment import LEAST_REPETITIONS, RepeatPlan
+from experimento.faults.experiment import RepeatPlan
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
+from experimento.limits import LEAST_REPETITIONS, MOST_REPETITIONS
 from experimento.output.terminal import echo
 from experimento.stats.formatting import format_duration
 from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.requirements import Requirement
-from experimento.system.file.fault_tables import MOST_REPETITIONS, Monitor
+from experimento.system.file.fault_tables import Monitor
 from experimento.system.reading import System
 
 _LEAST_WATCH = 30.0  # seconds without a fault in which a run of default length counts false alarms
 _LONGEST_WATCH = 3_600.0  # seconds without a fault that a rate of false alarms may add to a run
-
-repeat = partial(
-    common_options.number,
-    "--repeat",
-    type=Count(1, MOST_REPETITIONS),
-    default=None,
-    help=N_(
-        "Repite el fallo en momentos al azar y mide la detección del monitor. Con un requisito de detección, por "
-        "omisión son las repeticiones que pueden demostrarlo, al menos {least}."
-    ),
-    values={"least": LEAST_REPETITIONS},
-)
 
 
 def plan_watch(ctx: click.Context, wanted: Sequence[Requirement], monitor: Monitor | None) -> RepeatPlan:

@@ -20,9 +20,10 @@ from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, Fault
 from experimento.faults.detection import choose_timing
-from experimento.faults.experiment import STOCK_PAUSE, FaultLoad, RepeatPlan, compute_excused_window
+from experimento.faults.experiment import FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
 from experimento.judgement.masking import NOTHING
+from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.latency import HOPS
@@ -38,7 +39,6 @@ from experimento.workload.run import count_requests_to_prove
 # Seconds of a closed load that is given by its duration, or computed.
 SHORTEST = 10
 LONGEST = 3_600
-OTHER_PAUSE = 1.0  # seconds, for another system: the default of `load`
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _AFTER = 10.0  # least seconds of load after a fault is undone
@@ -196,7 +196,7 @@ def _choose_pause(given: float | None, system: System | None, *, stock: bool) ->
         return given
     if stock:
         return STOCK_PAUSE
-    return OTHER_PAUSE if system else FaultLoad().pause
+    return OTHER_PAUSE if system else SUITE_PAUSE
 
 
 def _size_baseline(masked: Sequence[Requirement], system: System | None, rate: float) -> float:

@@ -1,7 +1,7 @@
 """The options that describe a load and its requirements, shared by every command that runs one."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
@@ -15,7 +15,9 @@ from experimento.cli.options.quantities import Choice, Count, Rate, Seconds
 from experimento.cli.options.requirements import outage, require
 from experimento.runs.records import ConnectionMode
 from experimento.workload.arrivals import LONGEST, Arrivals
-from experimento.workload.load import ClosedModel, OpenModel, make_open_model
+
+if TYPE_CHECKING:
+    from experimento.workload.load import ClosedModel, OpenModel
 
 _CLOSED = ("threads", "requests", "pause", "lockstep")
 _OPEN = ("duration", "arrivals")
@@ -144,6 +146,8 @@ def choose_connection_mode(ctx: click.Context, *, is_open: bool) -> ConnectionMo
 
 def build_load_model(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenModel:
     """Return the load model for the values of these options. Raises ConfigurationError or UnreadableRun."""
+    from experimento.workload.load import ClosedModel, make_open_model
+
     if not way:
         return ClosedModel(**{name: values[name] for name in (*_CLOSED, "seed")})
     schedule = {"rate": None, "shape": "", "replay": "", way: values[way]}

@@ -22,8 +22,8 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     """Read the experiment file before the other options, so that its values replace their defaults."""
     if path is None:
         return None
-    from experimento.system.reading import read_system  # noqa: PLC0415 declaring the option needs no pydantic or redis
-    from experimento.system.suite import make_variable_lookup  # noqa: PLC0415
+    from experimento.system.reading import read_system
+    from experimento.system.suite import make_variable_lookup
 
     is_for_faults = ctx.parent is not None and ctx.parent.info_name == "faults"
     system = read_system(path, make_variable_lookup(Settings.load()), needs_load=not is_for_faults)
@@ -77,7 +77,7 @@ transport_options = localized.option(
 
 def choose_system(described: System | None, url: str | None, settings: Settings) -> System:
     """Return the system under test: `described`, or by default the suite itself. `url` overrides its address."""
-    from experimento.system.suite import load_suite_system, split_url_option  # noqa: PLC0415 as above
+    from experimento.system.suite import load_suite_system, split_url_option
 
     if described is None:
         return load_suite_system(settings, url)

@@ -9,11 +9,11 @@ from pydantic import Field, model_validator
 
 from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
+from experimento.limits import MOST_REPETITIONS
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.system.file.values import Address, Command, ComponentAddress, Count, Expression, Pointer, PositiveTime
 
 COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks
-MOST_REPETITIONS = 10_000
 _CONFIRM_KEYS = ("confirm_url", "confirm_command")
 _LOGS = ("log", "command", "sql")
 _SOURCES = (*_LOGS, "url", "target")

@@ -7,8 +7,9 @@ from typing import Any
 import pytest
 
 from experimento.capacity.probing import Prober
-from experimento.capacity.search import MAX_PROBES, Capacity, search_capacity
+from experimento.capacity.search import Capacity, search_capacity
 from experimento.judgement.summary import summarize
+from experimento.limits import MAX_PROBES
 from experimento.stats.requirements import parse_requirement
 from experimento.workload.execution import LoadResult
 from experimento.workload.load import GeneratorStats

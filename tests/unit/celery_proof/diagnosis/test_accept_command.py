@@ -12,7 +12,8 @@ import pytest
 from click.testing import CliRunner
 
 from celery_accounting.effects.record import EffectKind
-from celery_proof.cli.accept import _print_findings, command
+from celery_proof.cli.accept import command
+from celery_proof.cli.accept_findings import _print_findings
 from celery_proof.diagnosis import history
 from celery_proof.diagnosis.acceptance import apply_acceptances
 from celery_proof.diagnosis.adoption import Adoption, collect_parts, plan_adoption

@@ -7,7 +7,8 @@ import pytest
 from comun.i18n import language
 from experimento.capacity.queue_growth import QueueTrend
 from experimento.capacity.report import summarize_search
-from experimento.capacity.search import MAX_PROBES, LoadProbe, SearchEnd, search_capacity
+from experimento.capacity.search import LoadProbe, SearchEnd, search_capacity
+from experimento.limits import MAX_PROBES
 
 
 def limited_at(limit: int) -> Callable[[int], LoadProbe]:

@@ -6,8 +6,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from comun.config.env_files import SKIP_FILES
 from comun.installation import ROOT
 from experimento.exits import Exit
@@ -17,6 +15,23 @@ HEAVY = {
     *("pydantic", "redis", "requests", "scipy", "sqlalchemy"),
 }
 RUN = ROOT / "tests/fixtures/253683bc/runs/20261228-004755-es"
+EVERY_COMMAND = """
+from functools import partial
+
+import test_monitor
+from experimento.__main__ import COMMANDS, main, run
+
+names = [[name] for name in COMMANDS]
+names += [[name, inner] for name in COMMANDS for inner in getattr(main.get_command(None, name), "commands", ())]
+for command, words in [(test_monitor.command, []), *((main, words) for words in names)]:
+    assert run(partial(command, [*words, "--help"])) == 0, words
+    assert run(partial(command, [*words, "--unknown"])) == 64, words
+for line in (
+    *("load --rate 5 --threads 2", "load --outage x", "load --require x", "plan --rate 5 --threads 2", "faults run"),
+    *("capacity --start 9 --highest 2", "dead-letters --drop --resend", "init", "diagnose", "accept x --reason x"),
+):
+    assert run(partial(main, line.split())) == 64, line
+"""
 
 
 def run_and_list_libraries(command: str, folder: Path, **variables: str) -> tuple[int, set[str]]:
@@ -28,18 +43,20 @@ def run_and_list_libraries(command: str, folder: Path, **variables: str) -> tupl
     return done.returncode, modules & HEAVY
 
 
-@pytest.mark.parametrize(
-    ("command", "libraries"),
-    [
-        ("-m experimento restart --help", set()),
-        ("-m experimento up --help", {"redis"}),
-        ("-m experimento load --help", {"aiohttp", "numpy", "pydantic", "redis"}),
-        ("-m experimento account --help", {"kombu", "numpy", "pydantic", "redis"}),
-        ("test_monitor.py --help", {"numpy"}),
-    ],
-)
-def test_a_command_starts_with_only_its_own_libraries(command: str, libraries: set[str], tmp_path: Path) -> None:
-    assert run_and_list_libraries(command, tmp_path) == (Exit.MET, libraries)
+def test_no_help_or_usage_error_loads_a_heavy_library(tmp_path: Path) -> None:
+    script = tmp_path / "every_command.py"
+    script.write_text(EVERY_COMMAND)
+    assert run_and_list_libraries(str(script), tmp_path, PYTHONPATH=str(ROOT)) == (Exit.MET, set())
+
+
+def test_the_formats_that_a_command_declares_are_those_that_it_can_write() -> None:
+    from experimento.cli import account, account_requests, compare, report
+    from experimento.comparison import report as comparison_report
+    from experimento.reports import formats
+
+    assert tuple(account_requests.RENDERERS) == account.SUFFIXES
+    assert tuple(formats.FORMATS) == report.FORMATS
+    assert (*comparison_report.FORMATS, "html") == compare.FORMATS
 
 
 def test_status_without_a_suite_loads_only_redis(tmp_path: Path) -> None:

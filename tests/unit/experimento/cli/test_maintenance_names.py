@@ -5,7 +5,7 @@ import pytest
 
 from comun.config.settings import Settings
 from comun.i18n.language import use_language
-from experimento.cli.maintenance import _check_names
+from experimento.cli.maintenance_windows import _check_names
 
 
 @pytest.mark.parametrize(("name", "cause"), [("JOB", "¿será «job»"), ("30min", "la duración va tras --for")])

@@ -3,7 +3,7 @@
 from math import inf
 from pathlib import Path
 
-from experimento.comparison.comparability import Aspect
+from experimento.comparison.aspects import Aspect
 from experimento.comparison.folder import read_history
 from experimento.comparison.repetition import Key, select_common_figures
 from tests.support.made_run import make_run, write_run

@@ -10,7 +10,8 @@ from pydantic import BaseModel
 
 from comun.config.settings import Settings
 from comun.installation import ROOT
-from experimento.comparison.comparability import Aspect, find_differences
+from experimento.comparison.aspects import Aspect
+from experimento.comparison.comparability import find_differences
 from experimento.comparison.differences import Difference, Differences, compare_experiments
 from experimento.comparison.key_classes import find_class
 from experimento.runs.models import Provenance, RunPlan

@@ -15,7 +15,7 @@ from celery_accounting.event import Event
 from comun.errors import SuiteError
 from comun.messages import Status
 from comun.process_start import read_start_time
-from experimento.cli import capacity, faults
+from experimento.cli import capacity, capacity_search, faults
 from experimento.cli import load as cli_load
 from experimento.exits import Exit
 from experimento.faults import report as table
@@ -134,7 +134,7 @@ def test_capacity_takes_the_files_model_and_outage(tmp_path: Path, monkeypatch: 
         raise LookupError(order)
 
     file = describe(tmp_path, "[load]\nrate = '3/s'\narrivals = 'poisson'\nseed = 4\n[require]\noutage = '20'")
-    monkeypatch.setattr(capacity, "PreparedRun", stop)
+    monkeypatch.setattr(capacity_search, "PreparedRun", stop)
     (order,) = CliRunner().invoke(capacity.command, ["--experiment", str(file)]).exception.args
     assert order.model == OpenModel(25, order.model.duration, Arrivals.POISSON, 4)
     assert order.outage.requests == 20

@@ -16,7 +16,7 @@ from pydantic import PlainSerializer, TypeAdapter
 from comun.config.settings import Settings
 from comun.ids import new_id
 from comun.messages import Status
-from experimento.cli import faults
+from experimento.cli import faults, faults_run
 from experimento.exits import Exit
 from experimento.faults import report as table
 from experimento.faults.catalogue import FAULTS, Fault
@@ -299,8 +299,8 @@ def test_a_repeated_fault_gets_its_own_folder(tmp_path: Path, monkeypatch: pytes
         return FaultRun(fault, failed=("nada",))
 
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
-    monkeypatch.setattr(faults, "run_fault", note)
-    monkeypatch.setattr(faults, "_open_target", lambda *_args, **_how: nullcontext())
+    monkeypatch.setattr(faults_run, "run_fault", note)
+    monkeypatch.setattr(faults_run, "_open_target", lambda *_args, **_how: nullcontext())
     words = ["run", "nothing", "api-kill", "nothing", "nothing", "--runs", str(tmp_path)]
     assert faults.command.main(words, standalone_mode=False) == Exit.UNAVAILABLE
     assert folders == ["nothing", "api-kill", "nothing-2", "nothing-3"]
@@ -358,7 +358,7 @@ def test_a_services_file_adds_its_processes_and_their_faults_to_the_temporary_su
     file = tmp_path / "services.toml"
     file.write_text("[services.standby]\ncommand = 'sleep 60'")
     runs = []
-    monkeypatch.setattr(faults, "_run_faults", lambda chosen, *_, program, **__: runs.append((chosen, program)))
+    monkeypatch.setattr(faults_run, "_run_faults", lambda chosen, *_, program, **__: runs.append((chosen, program)))
     words = ["run", "standby-pause", "--services", str(file)]
     CliRunner().invoke(faults.command, words, catch_exceptions=False)
     (((fault,), program),) = runs

@@ -27,7 +27,7 @@ PROOF = ROOT / "tests/fixtures/b4398b67/replay"
 CAPPED = """
 import resource, sys, psutil
 from experimento.__main__ import run
-import celery_proof.cli.diagnose
+import celery_proof.cli.diagnose_application
 resource.setrlimit(resource.RLIMIT_AS, (psutil.Process().memory_info().vms + 10**8,) * 2)
 sys.exit(run())
 """

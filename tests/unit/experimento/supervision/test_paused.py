@@ -11,7 +11,7 @@ from contextlib import contextmanager
 import psutil
 import pytest
 
-from experimento.cli import status
+from experimento.cli import status_suite
 from experimento.supervision.paused import is_paused
 from experimento.supervision.running import Process
 from tests.support.waiting import wait_until
@@ -88,4 +88,4 @@ def test_status_shows_a_shell_with_a_paused_child_as_unresponsive():
     with running(["sh", "-c", f"{WORK}; true"]) as service:
         pause(find_work(service))
         row = Process(pid=service.pid, state="ready", since=0, restarts=0, created=service.create_time())
-        assert status._confirm_ready("shop", row, None).state == "unresponsive"
+        assert status_suite._confirm_ready("shop", row, None).state == "unresponsive"

@@ -106,7 +106,7 @@ def planned(monkeypatch: pytest.MonkeyPatch, *words: str) -> RunSpec:
             summary={"exit": Exit.MET, "run": {"interrupted": False}},
         )
 
-    monkeypatch.setattr(cli_load, "run_and_report", note)
+    monkeypatch.setattr("experimento.workload.run.run_and_report", note)
     assert run(lambda **how: cli_load.command.main([*words], **how)) == Exit.MET
     return orders[0]
 
