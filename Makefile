@@ -55,7 +55,7 @@ test-windows: venv/.requirements-dev ## Ejecuta las pruebas de Windows bajo Wine
 	@exec $(BIN)/python -m tests.windows.wine $(TESTS)
 
 test-unit: venv/.requirements-dev ## Ejecuta solo las pruebas unitarias: sin broker| Runs the unit tests only: no broker
-	@exec $(BIN)/python -m pytest tests/unit -n auto
+	@exec $(BIN)/python -m pytest tests/unit $(wildcard celery_proof/tests/unit) -n auto
 
 coverage: venv/.requirements-dev ## Ejecuta las pruebas (como ALL=1) y muestra las líneas sin cubrir| Runs the tests (as with ALL=1) and shows uncovered lines
 	@$(BIN)/python -m coverage erase
@@ -89,18 +89,18 @@ tables: venv/.requirements-dev ## Regenera las tablas del manual a partir del c�
 
 # One test at a time: the pages show times, which a busy machine would stretch.
 docs: tables ## Regenera las tablas del manual y la salida de sus órdenes (PAGES=alerts,targets: solo esas páginas)| Regenerates the manual's tables and the output of its commands (PAGES=alerts,targets: only those pages)
-	@exec $(BIN)/python -m pytest tests/acceptance -m page --write-docs --pages "$(PAGES)"
+	@exec $(BIN)/python -m pytest tests/acceptance $(wildcard celery_proof/tests/acceptance) -m page --write-docs --pages "$(PAGES)"
 
 faults: venv/.requirements-dev ## Ejecuta las pruebas de horas: más versiones, semillas y tamaños, y la tabla de fallos| Runs the tests that take hours: more versions, seeds and sizes, and the fault table
 	@exec $(BIN)/python -m pytest -m "slow or recorded" --live -rP $(TESTS)
 
 evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicaciones generadas que juzga make test| Records again the evidence of the generated applications that make test judges
-	@RECORD=1 SEEDS=0-7,11,30,56,88 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_shops.py
-	@RECORD=1 SEEDS=2,3,5,7,12,16,18,20,22,27,34,36,46,48,62,88,94,100,101,113,148,160,165,169,182,190,197,962 $(BIN)/python -m pytest -m slow -k range tests/acceptance/test_generated_errors.py
-	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_rebuilt_bugs.py
+	@RECORD=1 SEEDS=0-7,11,30,56,88 $(BIN)/python -m pytest -m slow -k range celery_proof/tests/acceptance/test_generated_shops.py
+	@RECORD=1 SEEDS=2,3,5,7,12,16,18,20,22,27,34,36,46,48,62,88,94,100,101,113,148,160,165,169,182,190,197,962 $(BIN)/python -m pytest -m slow -k range celery_proof/tests/acceptance/test_generated_errors.py
+	@RECORD=1 $(BIN)/python -m pytest -m slow celery_proof/tests/acceptance/test_rebuilt_bugs.py
 	@RECORD=1 $(BIN)/python -m pytest -m slow tests/acceptance/test_generated_edits.py
 	@RECORD=1 $(BIN)/python -m pytest -n 3 -m slow tests/acceptance/test_generated_pairs.py
-	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' tests/acceptance/*.py)
+	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' celery_proof/tests/acceptance/*.py)
 
 # Where orjson has no wheel, a plain `pip install -r` says so, instead of looking for a Rust compiler.
 # The first two lines of requirements.txt are advice for users, which uv would drop.

@@ -16,12 +16,15 @@ A changed file without a row fails the command, which names the file.
 import re
 import subprocess
 from collections import defaultdict
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import accumulate
 from pathlib import Path, PurePosixPath
 
 TABLE = "tests/areas.txt"
+TEST_FOLDERS = ("tests", "celery_proof/tests")
+NOT_SOURCE = ("celery_proof/tests", "celery_proof/benchmarks")  # inside a package, but not shipped with it
 AREAS = ("suite", "targets", "load", "faults", "account", "init", "proof", "docs", "project")
 TEST_CODE = "users of changed test code"  # these are found by their imports, and not by an area
 AREAS_BY_WORD = {"all": set(AREAS), "none": set()} | {area: {area} for area in AREAS}
@@ -55,8 +58,8 @@ class Project:
 
     @cached_property
     def _test_code(self) -> dict[str, str]:
-        """The text of each Python file under tests/, helpers included."""
-        files = sorted(self._root.glob("tests/**/*.py"))
+        """The text of each Python file of the tests, helpers included."""
+        files = sorted(file for folder in TEST_FOLDERS for file in self._root.glob(f"{folder}/**/*.py"))
         return {file.relative_to(self._root).as_posix(): file.read_text(encoding="utf-8") for file in files}
 
     @cached_property
@@ -71,7 +74,7 @@ class Project:
         return [path for path in self.list_test_files() if self._is_extended(path)]
 
     def _is_extended(self, path: str) -> bool:
-        return path.startswith("tests/acceptance/") or "mark.extended" in self._test_code[path]
+        return strip_package(path).startswith("tests/acceptance/") or "mark.extended" in self._test_code[path]
 
     def find_areas(self, path: str) -> set[str]:
         """Return the areas in a file's row, or else in that of its nearest folder. Raises SelectionError.
@@ -146,12 +149,24 @@ class Project:
         return users
 
 
+def strip_package(path: str) -> str:
+    """Return the path of one of the proof's tests from its `tests/` on. Both trees have the same folders."""
+    return path.removeprefix("celery_proof/")
+
+
+def list_source_files(root: Path, packages: Iterable[str]) -> list[Path]:
+    """Return the Python files of some packages, without the proof's tests and benchmarks."""
+    files = (file for package in packages for file in (root / package).rglob("*.py"))
+    return [file for file in files if not file.relative_to(root).as_posix().startswith(NOT_SOURCE)]
+
+
 def _is_test_file(path: str) -> bool:
     return bool(re.search(r"/test_\w+\.py$", path))
 
 
 def _is_test_code(path: str) -> bool:
     """Return whether a file is a test or a helper. The data files in a helper's folder count as that helper."""
+    path = strip_package(path)
     if path.startswith("tests/support/"):
         return True
     return path.startswith("tests/") and path.endswith(".py") and not path.startswith("tests/fixtures/")
@@ -160,12 +175,14 @@ def _is_test_code(path: str) -> bool:
 def _name_module(path: str) -> str:
     """Return a file's dotted name. All files of a package of helpers get the name of that package."""
     parts = PurePosixPath(path).with_suffix("").parts
-    return ".".join(parts[:3] if path.startswith("tests/support/") else parts)
+    if strip_package(path).startswith("tests/support/"):
+        parts = parts[: parts.index("support") + 2]
+    return ".".join(parts)
 
 
 def _list_named_modules(code: str) -> set[str]:
     """Return the modules and packages that some test code imports, or names in full in a string."""
-    names = list_imported_names(code) | set(re.findall(r"tests(?:[./]\w+)+", code))
+    names = list_imported_names(code) | set(re.findall(r"(?:celery_proof[./])?tests(?:[./]\w+)+", code))
     modules = set()
     for name in names:  # `a.b.c` also names `a.b` and `a`
         modules.update(accumulate(re.split("[./]", name), "{}.{}".format))

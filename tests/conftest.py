@@ -14,7 +14,8 @@ HAS_TEST_PACKAGES = all(map(find_spec, TEST_PACKAGES))
 OWN_FOLDERS = [
     Path(__file__).resolve().with_name(name)
     for name in ("acceptance", "fixtures", "integration", "project", "simulated", "support", "unit", "windows")
-]
+] + [ROOT / "celery_proof" / "tests"]
+PLUGINS = ["tests.support.session", "tests.support.cpu_times", "tests.support.selection", "tests.support.split_files"]
 VARIABLES = {
     "LANGUAGE": "es",  # tests assert on Spanish messages, whatever the locale
     "EXPERIMENTO_COMMAND": "python -m experimento",  # in hints, wherever the interpreter is
@@ -34,14 +35,9 @@ users_environment = dict(os.environ)
 os.environ.update(VARIABLES)  # before the plugins, which import the project
 
 if HAS_TEST_PACKAGES:
-    pytest_plugins = [
-        "tests.support.session",
-        "tests.support.cpu_times",
-        "tests.support.selection",
-        "tests.support.split_files",
-    ]
+    pytest_plugins = PLUGINS
 else:
-    collect_ignore = [folder.name for folder in OWN_FOLDERS]
+    collect_ignore = [str(folder) for folder in OWN_FOLDERS]
 
 
 def pytest_configure(config: pytest.Config) -> None:

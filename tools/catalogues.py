@@ -72,6 +72,8 @@ def _texts(kind: Kind) -> Iterator[tuple[str, str | tuple[str, ...], int]]:
         how = "jinja2.ext:babel_extract" if method == "jinja2" else method
         options = TEMPLATE_OPTIONS if method == "jinja2" else {}
         for path in folder.glob(pattern):
+            if path.is_relative_to(ROOT / "celery_proof" / "tests"):
+                continue
             with path.open("rb") as source:
                 for line, text, _, _ in extract.extract(how, source, KEYWORDS, options=options):
                     yield path.name, text, line

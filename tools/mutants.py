@@ -46,7 +46,7 @@ CORE = (
     "experimento/comparison",
     "experimento/reconciliation",
 )
-TESTS = ("tests/unit", "tests/simulated")
+TESTS = ("tests/unit", "tests/simulated", "celery_proof/tests/unit")
 SLOW = 5  # CPU seconds; slower tests are excluded
 LONGEST = 60  # wall-clock limit per test, in seconds
 

@@ -17,6 +17,7 @@ import requests
 
 from comun.installation import ROOT
 from experimento.exits import Exit
+from tests.areas import NOT_SOURCE
 from tests.support.compose import as_user, mount_volumes
 from tests.support.packaging import UV, git_repository, locked_versions, run, user_environment
 from tests.support.waiting import free_port, missing, running_for, wait_until
@@ -84,6 +85,7 @@ def test_the_wheel_has_every_file_of_the_packages_and_no_other(tool):
     wheel, start = zipfile.ZipFile(tool.wheel), "start_celery_accounting.pth"
     assert wheel.read(start) == wheel.read(f"celery_accounting/{start}")
     shipped = shipped - {start} | {f"comun/{start}"}  # the build moves it beside the packages
+    tracked = [name for name in tracked if not name.startswith((*NOT_SOURCE, "celery_proof/docs"))]
     assert shipped == {name for name in tracked if not name.endswith(".po") and (ROOT / name).exists()}
 
 

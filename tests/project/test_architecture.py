@@ -13,6 +13,7 @@ from typing import NamedTuple
 import pytest
 
 from comun.messages import Role
+from tests.areas import list_source_files
 
 ROOT = Path(__file__).parents[2]
 ROLES = ("monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager")
@@ -66,7 +67,7 @@ def read(path: Path) -> Module:
 @pytest.fixture(scope="module")
 def modules() -> list[Module]:
     """A hundred thousand nodes, let go after these tests: every collection of garbage visits them."""
-    return [read(path) for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
+    return [read(path) for path in list_source_files(ROOT, PACKAGES)]
 
 
 def calls_at_import(tree: ast.Module) -> Iterator[str]:

@@ -9,6 +9,7 @@ import pytest
 
 from comun import store
 from comun.installation import ROOT
+from tests.areas import list_source_files
 
 PAGE = (ROOT / "docs" / "delivery.md").read_text()
 KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()
@@ -46,7 +47,7 @@ def test_every_key_of_the_store_is_listed_with_its_writers_readers_and_lifetime(
 
 @pytest.fixture(scope="module")
 def code() -> str:
-    return "\n".join(path.read_text() for folder in CODE for path in (ROOT / folder).rglob("*.py")).lower()
+    return "\n".join(path.read_text() for path in list_source_files(ROOT, CODE)).lower()
 
 
 def test_every_word_of_the_glossary_is_used_in_the_code_and_explained_once(code: str) -> None:

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from comun.installation import ROOT
-from tests.areas import AREAS, TABLE, Project, SelectionError, list_imported_names
+from tests.areas import AREAS, TABLE, Project, SelectionError, list_imported_names, list_source_files
 from tests.support.waiting import missing
 
 SAMPLE_TABLE = """
@@ -90,8 +90,8 @@ def project():
 
 @pytest.fixture(scope="module")
 def sources():
-    packages = [path.parent for path in ROOT.glob("*/__init__.py")]
-    return {file.relative_to(ROOT).as_posix() for package in packages for file in package.rglob("*.py")}
+    packages = [path.parent.name for path in ROOT.glob("*/__init__.py")]
+    return {file.relative_to(ROOT).as_posix() for file in list_source_files(ROOT, packages)}
 
 
 def test_every_source_file_and_test_file_has_an_area(project, sources):
@@ -131,14 +131,14 @@ def test_every_area_has_extended_tests(project):
 
 def test_a_helper_of_one_area_does_not_select_the_others(project):
     """Code that every test loads, such as conftest.py, must not name such a helper, even in a comment."""
-    users = project.list_tests_using(["tests/support/crash_app.py"])
-    assert "tests/acceptance/test_crash_proof.py" in users
+    users = project.list_tests_using(["celery_proof/tests/support/crash_app.py"])
+    assert "celery_proof/tests/acceptance/test_crash_proof.py" in users
     assert "tests/acceptance/test_up.py" not in users
 
 
 def test_the_proof_has_the_files_whose_names_do_not_say_so(project):
     names = ("real_errors", "generated_errors", "shared_work", "postponed_tasks", "recorder_start")
-    assert {f"tests/acceptance/test_{name}.py" for name in names} <= project.select_areas({"proof"})
+    assert {f"celery_proof/tests/acceptance/test_{name}.py" for name in names} <= project.select_areas({"proof"})
 
 
 def test_the_shared_code_has_all_areas_but_its_catalogues_do_not(project):

@@ -72,7 +72,7 @@ def run_make(command):
 def collect(command):
     done = run_make(command)
     assert done.returncode == 0, done.stdout + done.stderr
-    return [line for line in done.stdout.splitlines() if re.match(r"tests/\S+\.py::", line)]
+    return [line for line in done.stdout.splitlines() if re.match(r"(celery_proof/)?tests/\S+\.py::", line)]
 
 
 def is_extended(check):

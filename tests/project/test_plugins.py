@@ -17,7 +17,7 @@ def test_it():
 
 def test_each_file_is_collected_once_and_the_cpu_time_of_its_orphans_counts(tmp_path):
     (tmp_path / "tests").mkdir()
-    (tmp_path / "pytest.ini").touch()
+    (tmp_path / "pytest.ini").write_text("[pytest]\ntestpaths = tests")
     for name, test in {"busy": BUSY_ORPHAN, "one": "def test_it(): pass", "two": "def test_it(): pass"}.items():
         (tmp_path / "tests" / f"test_{name}.py").write_text(f"open('imports', 'a').write('{name} ')\n{test}")
     plugins = ["-p", "xdist.plugin", "-p", "split_files", "-p", "cpu_times"]

@@ -13,6 +13,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from experimento import bootstrap, pythons
+from tests.areas import list_source_files
 from tools import sbom
 
 ROOT = Path(__file__).parents[2]
@@ -69,7 +70,7 @@ def asked_for(name: str) -> list[Requirement]:
 
 def imported() -> set[str]:
     """The top-level names that the program imports and neither it nor Python brings."""
-    paths = [ROOT / "test_monitor.py", *(path for package in CODE for path in (ROOT / package).rglob("*.py"))]
+    paths = [ROOT / "test_monitor.py", *list_source_files(ROOT, CODE)]
     line = re.compile(r"^ *(?:from (\w+)[\w.]* import |import (\w+))", re.MULTILINE)
     names = {one or other for path in paths for one, other in line.findall(path.read_text())}
     return names - sys.stdlib_module_names - set(CODE)

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+from tests.areas import TEST_FOLDERS
+
 ROOT = Path(__file__).parents[2]
 RECORD = ROOT / "docs" / "decisions" / "0038-the-threat-model.md"
 SECTION = RECORD.read_text().partition("\n## Threat model\n")[2].partition("\n## ")[0]
@@ -16,6 +18,6 @@ def test_each_row_says_who_what_they_reach_what_stops_them_and_which_tests() -> 
 
 def test_every_test_that_the_threat_model_names_exists() -> None:
     named = re.findall(r"`(test_\w+\.py): (test_\w+)`", SECTION)
-    files = {path.name: path.read_text() for path in (ROOT / "tests").rglob("test_*.py")}
+    files = {path.name: path.read_text() for folder in TEST_FOLDERS for path in (ROOT / folder).rglob("test_*.py")}
     assert len(named) == SECTION.count("test_") // 2
     assert [f"{file}: {name}" for file, name in named if f"def {name}(" not in files.get(file, "")] == []

@@ -3,6 +3,7 @@
 import gc
 import pkgutil
 from importlib import import_module
+from pathlib import Path
 
 WORKER_LIBRARIES = (
     *("celery.apps.worker", "celery.bin.celery", "celery.concurrency.prefork", "celery.concurrency.solo"),
@@ -56,8 +57,10 @@ def load(profile):
 
 def _load_commands(language):
     import_module("comun.i18n.language").use(language)  # before click is imported, as in a command
-    for package in ("experimento.cli", "celery_proof.cli"):
+    has_proof = (Path(__file__).parents[2] / "celery_proof").exists()
+    for package in ("experimento.cli", "celery_proof.cli") if has_proof else ("experimento.cli",):
         for command in pkgutil.iter_modules(import_module(package).__path__):
             import_module(f"{package}.{command.name}")
     import_module("comun.dependencies").find_stale_packages()  # these two cache their results
-    import_module("celery_proof.diagnosis.stored_proof")._make_adapter()
+    if has_proof:
+        import_module("celery_proof.diagnosis.stored_proof")._make_adapter()

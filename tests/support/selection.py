@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.areas import AREAS, Project, SelectionError, read_rows
+from tests.areas import AREAS, Project, SelectionError, read_rows, strip_package
 
 GATE = "tests/gate.txt"
 SKIPPED_FILES = pytest.StashKey[set]()
@@ -24,7 +24,7 @@ class Part:
     total: int
 
     def has(self, path):
-        return zlib.crc32(path.encode()) % self.total == self.number - 1
+        return zlib.crc32(strip_package(path).encode()) % self.total == self.number - 1
 
 
 def parse_part(text):

@@ -115,7 +115,7 @@ def _order_files(items: list[pytest.Item]) -> None:
     # The sorts are stable, so the last one counts most.
     items.sort(key=lambda item: item.path not in long_files)
     items.sort(key=lambda item: item.path in files_with_suite)  # together, because an idle suite takes CPU too
-    items.sort(key=lambda item: TIERS.get(item.nodeid.split("/")[1], 0))
+    items.sort(key=lambda item: TIERS.get(item.nodeid.partition("tests/")[2].partition("/")[0], 0))
     items.sort(key=lambda item: not item.get_closest_marker("early"))
 
 

@@ -8,7 +8,9 @@ Name only folders with this option: every worker collects a file that is named.
 class WorkerShare:
     def __init__(self, config):
         number = int(config.workerinput["workerid"].removeprefix("gw"))
-        files = sorted(config.rootpath.glob("tests/**/test_*.py"))
+        files = sorted(
+            file for folder in config.getini("testpaths") for file in config.rootpath.glob(f"{folder}/**/test_*.py")
+        )
         own_files = files[number :: config.workerinput["workercount"]]
         self._other_files = set(files).difference(own_files)
 

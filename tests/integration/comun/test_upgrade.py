@@ -4,13 +4,11 @@ import base64
 import json
 import os
 import sys
-from xml.etree import ElementTree as ET
 
 import pytest
 
 from celery_accounting.delays import read_delays
 from celery_accounting.effects.record import RUN_BOUNDARY
-from celery_proof.diagnosis.source import read_excerpts
 from comun import store
 from comun.checks import Check
 from comun.config.settings import Settings
@@ -28,7 +26,6 @@ from experimento.exits import Exit
 from experimento.journal.effects import EffectTail
 from experimento.journal.worker_records import read_beats, read_publishers, read_workers
 from experimento.supervision import last_run
-from experimento.system.reading import read_system
 from observatorio.counters import call_center
 from observatorio.panel import history
 from observatorio.watch import targets_file
@@ -201,20 +198,6 @@ def test_effects_publisher_settings_and_the_mark_of_an_ended_worker_are_read(rel
     assert [worker.is_alive for worker in read_workers([folder])] == [None]  # it ran on another host
 
 
-@pytest.mark.parametrize("release", RELEASES[5:])
-def test_the_rows_and_the_source_line_of_an_effect_are_read(release, tmp_path):
-    folder = releases.copy(release, tmp_path) / "errors"
-    tail = EffectTail([folder], from_start=True)
-    writes = [effect for entry in tail.read() for effect in entry.operation.effects if effect.changes]
-    assert not tail.is_damaged
-    assert {(write.where, change.table) for write in writes for change in write.changes} == {("billing.py:9", "charge")}
-
-    (folder / "billing.py.txt").rename(folder / "billing.py")
-    (folder / "experiment.toml").write_text('name = "billing"\n[app]\njournals = "."\n[put]\ncommand = "echo {id}"\n')
-    (excerpt,) = read_excerpts(read_system(folder / "experiment.toml", {}.get), ["billing.py:9"])
-    assert excerpt.lines[9 - excerpt.first_line].strip() == 'database.execute("***")'
-
-
 @pytest.mark.parametrize("release", RELEASES[6:])
 def test_every_line_of_effects_is_read_with_the_boundaries_of_runs(release):
     folder = FIXTURES / release / "errors"
@@ -227,17 +210,6 @@ def test_every_line_of_effects_is_read_with_the_boundaries_of_runs(release):
 def test_the_delays_of_tasks_with_a_countdown_are_read(release):
     delays = read_delays(FIXTURES / release / "celery-accounting" / "host.delays")
     assert list(delays.values()) == pytest.approx([1, 1, 1], abs=0.2)
-
-
-@pytest.mark.parametrize("release", RELEASES[5:])
-def test_a_diagnosis_with_errors_gives_the_junit_cases_of_its_release(data, run):
-    def list_cases(path):
-        cases = ET.parse(path).iter("testcase")  # noqa: S314
-        return [(case.get("name"), [failure.get("message") for failure in case.iter("failure")]) for case in cases]
-
-    run("report", data / "errors", "--out", data / "now.xml", code=Exit.NOT_MET)
-    assert list_cases(data / "now.xml") == list_cases(data / "errors" / "junit.xml")
-    assert ("un reintento repite un efecto", ["Demostrado"]) in list_cases(data / "now.xml")
 
 
 @pytest.mark.parametrize("release", RELEASES[4:])

@@ -10,8 +10,6 @@ import uuid
 
 import pytest
 
-from celery_proof.proof.observe.sending import LockedOut, RateLimited, Refused, Reply
-from experimento.system.reading import read_system
 from tests.integration.experimento.discovery.test_init_curl import experimento, running
 from tests.support.accounted import ROOT
 from tests.support.flawed import flawed
@@ -132,22 +130,6 @@ def test_the_fields_are_not_blamed_for_a_lockout(origin, tmp_path, refusal, word
     code, output = experimento(tmp_path, "init", *QUICK, "--vary=auto", "--curl", command)
     assert (code, words in output, "no funciona dos veces" in output) == (64, True, False), output
     assert output.index("sender no se varía") < output.index("Se envía dos veces")
-
-
-@pytest.mark.parametrize(
-    ("path", "error", "words"),
-    [
-        ("limited", RateLimited, "Retry-After: 30.*Slow down"),
-        ("once/page?setup", LockedOut, "límite de peticiones.*Too Many"),
-        ("once/error?setup", Refused, r"«Database error for \*\*\*».*registro del servidor"),
-    ],
-)
-def test_the_proof_quotes_a_refused_setup_step(origin, tmp_path, path, error, words):
-    step = f"[[setup]]\nmethod = 'POST'\nurl = '{origin}/{path}'\n"
-    file = tmp_path / "a.toml"
-    file.write_text(f"name = 'a'\nput.url = '{origin}/signup'\n{step}{step}")
-    with pytest.raises(error, match=rf"^\[\[setup.*{words}"):
-        Reply.fetch(read_system(file, {}.get)).read_id()
 
 
 @pytest.mark.parametrize(

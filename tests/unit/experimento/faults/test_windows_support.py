@@ -5,7 +5,6 @@ import re
 import pytest
 from click.testing import CliRunner
 
-from celery_proof.cli import diagnose
 from comun.errors import SuiteError
 from comun.installation import ROOT
 from experimento.cli import faults
@@ -22,6 +21,13 @@ def on_windows(monkeypatch, tmp_path):
     monkeypatch.chdir(tmp_path)
 
 
+def check_refused(command, words, named, folder):
+    with pytest.raises(SuiteError, match="WSL") as refusal:
+        CliRunner().invoke(command.command, words, catch_exceptions=False)
+    assert named in str(refusal.value)
+    assert not list(folder.iterdir())
+
+
 @pytest.mark.parametrize(
     ("command", "words", "named"),
     [
@@ -31,16 +37,10 @@ def on_windows(monkeypatch, tmp_path):
         (faults, ["run", "receptor-down"], "--here"),
         (faults, ["run", "nothing", "--stock"], "--stock"),
         (faults, ["suite"], "faults suite"),
-        (diagnose, ["--prove", *REPLICAS], "--prove"),
-        (diagnose, ["--errors", *REPLICAS], "--errors"),
-        (diagnose, ["--overlaps", *REPLICAS], "--overlaps"),
     ],
 )
 def test_a_refusal_names_its_subject_and_wsl(command, words, named, tmp_path):
-    with pytest.raises(SuiteError, match="WSL") as refusal:
-        CliRunner().invoke(command.command, words, catch_exceptions=False)
-    assert named in str(refusal.value)
-    assert not list(tmp_path.iterdir())
+    check_refused(command, words, named, tmp_path)
 
 
 @pytest.mark.parametrize(

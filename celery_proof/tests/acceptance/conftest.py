@@ -1,0 +1,3 @@
+from tests.acceptance.conftest import pytest_itemcollected
+
+__all__ = ["pytest_itemcollected"]
