@@ -12,6 +12,7 @@ from celery_proof.cli.diagnosis_output import make_diagnosis_folder, print_diagn
 from celery_proof.diagnosis import history, stored_proof
 from celery_proof.diagnosis.acceptance import apply_acceptances
 from celery_proof.diagnosis.assembly import add_usual_effects, apply_experiment_file, note_ignored_effects
+from celery_proof.diagnosis.deployment import Deployment
 from celery_proof.diagnosis.inspection import inspect_deployment, read_current_workers
 from celery_proof.diagnosis.model import DiagnosisReport, choose_command_exit_code
 from celery_proof.diagnosis.ranking import list_places
@@ -27,7 +28,7 @@ from celery_proof.proof.model.severity import Severity
 from celery_proof.proof.results import ProofRequest, ProofResults
 from celery_proof.proof.runner import list_named_effects, recover, run_proof
 from comun.i18n.language import _
-from experimento.causes.model import Deployment, Fact
+from experimento.causes.model import Fact
 from experimento.cli.init_output import make_reporter
 from experimento.cli.options.load import select_typed_options
 from experimento.cli.restart_question import confirm_borrowed_variables

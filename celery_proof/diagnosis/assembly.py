@@ -6,6 +6,7 @@ from typing import Any
 
 from celery_accounting.effects.record import EffectKind
 from celery_proof.diagnosis.acceptance import apply_acceptances
+from celery_proof.diagnosis.deployment import Deployment
 from celery_proof.diagnosis.frames import add_frames
 from celery_proof.diagnosis.harms import list_harms
 from celery_proof.diagnosis.model import EARLY_WRITES, DiagnosisReport
@@ -20,7 +21,7 @@ from celery_proof.proof.model.points import BASELINE, name_effect
 from celery_proof.proof.model.severity import Damage, Severity
 from celery_proof.proof.wording import explain_unexamined_overlap, format_point
 from experimento.causes.crashed import CHECK_PREPARED_WORK, ONLY_READS, PREPARE_WORK
-from experimento.causes.model import Deployment, Fact
+from experimento.causes.model import Fact
 from experimento.system.reading import System
 
 _DOUBTS = ("undecided_errors", "undecided_overlap", "unread_repeat")

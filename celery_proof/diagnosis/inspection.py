@@ -8,9 +8,18 @@ from dataclasses import replace
 from math import inf
 from urllib.parse import urlsplit
 
+from celery_proof.diagnosis.deployment import CONSUMER_TIMEOUT, Deployment, Expected, name_publishers
+from celery_proof.diagnosis.hold_time import find_longest_run, list_computed_delays
 from celery_proof.diagnosis.model import ENDED_UNCOMMITTED, Acceptance, DiagnosisReport
 from celery_proof.diagnosis.planning import plan_patch
 from celery_proof.diagnosis.risks import collect_settings, list_accepted_predictions, list_risks
+from celery_proof.diagnosis.running_code import (
+    PUBLISHER_SILENCE,
+    drop_replaced_workers,
+    select_current_publishers,
+    select_running,
+)
+from celery_proof.diagnosis.timings import Timing, measure_timings
 from celery_proof.diagnosis.unmatched import check_task_names
 from comun.causes import Code
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
@@ -21,23 +30,17 @@ from experimento.account.brokers import snapshot
 from experimento.account.collect import AccountQuery, take_account
 from experimento.account.evidence import BrokerDetails, QueueWait
 from experimento.account.waiting import examine_queues
-from experimento.causes.hold_time import find_longest_run, list_computed_delays
-from experimento.causes.model import CONSUMER_TIMEOUT, LONG_HOLD, Deployment, Expected, Fact
-from experimento.journal.containers import drop_replaced_workers
+from experimento.causes.model import LONG_HOLD, Fact
 from experimento.journal.reader import Journals, stream_events
 from experimento.journal.segments import find_load_folders
-from experimento.journal.timings import Timing, measure_timings
-from experimento.journal.uncommitted import read_publications, select_running
+from experimento.journal.uncommitted import read_publications
 from experimento.journal.worker_records import read_beats, read_publishers, read_workers
 from experimento.journal.workers import (
-    PUBLISHER_SILENCE,
     Publication,
     Publisher,
     Worker,
     collect_names,
     collect_versions,
-    name_publishers,
-    select_current_publishers,
     select_current_workers,
 )
 from experimento.system.containers import describe_unreadable_journals, inspect_container, list_containers

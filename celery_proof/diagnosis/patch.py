@@ -5,9 +5,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from celery_proof.diagnosis.deployment import Change, Scope
 from comun.quoting import spell_export, spell_python_path_export
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Change, Fact, Scope
+from experimento.causes.model import Fact
 from experimento.journal.workers import Configuration
 
 _OPTIONS = "broker_transport_options"

@@ -8,14 +8,15 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from celery_proof.diagnosis import hold_time
 from celery_proof.diagnosis.acceptance import names_risk
+from celery_proof.diagnosis.deployment import RESTORE_QUEUE, Change, Deployment, Prediction, Scope, name_publishers
 from celery_proof.diagnosis.model import Acceptance
 from celery_proof.diagnosis.patch import Patch, Snippet, write_services, write_settings
 from celery_proof.diagnosis.risks import list_accepted_predictions, list_predictions, list_risks
-from experimento.causes import held, hold_time
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import RESTORE_QUEUE, Change, Deployment, Fact, Prediction, Scope
-from experimento.journal.workers import Configuration, Publisher, Worker, name_publishers
+from experimento.causes.model import Fact
+from experimento.journal.workers import Configuration, Publisher, Worker
 
 _Edit = tuple[Configuration | None, str, Change]  # with the task that it concerns
 
@@ -202,7 +203,7 @@ def _explain_timeout(deployment: Deployment, *, is_changed: bool) -> Iterator[Fa
         yield Fact.of("longest_hold", task=hold.task, **parts)
     if is_conflict:
         yield Fact.of("choice", timeout=timeout, acceptable=acceptable, option=str(int(acceptable)))
-    chosen = max(map(held.find_chosen_timeout, deployment.workers))
+    chosen = max(map(hold_time.find_chosen_timeout, deployment.workers))
     if has_visibility and not hold_time.is_timeout_needed(deployment, timeout):
         if chosen > advised:
             yield Fact.of("chosen_timeout", timeout=chosen, option=str(advised))

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from dataclasses import replace
 
+from celery_proof.diagnosis.deployment import Deployment
 from celery_proof.diagnosis.model import Risk
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.occasion import ORDINARY_DELAY, find_broker_occasion, find_task_occasion
@@ -10,7 +11,6 @@ from celery_proof.proof.judge.stored_harms import list_row_harms
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
 from celery_proof.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Deployment
 from experimento.causes.trials import Trial
 
 _NEGLIGIBLE = 0.01  # share of a timeout

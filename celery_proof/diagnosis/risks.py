@@ -4,10 +4,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
+from celery_proof.diagnosis.deployment import Deployment, Expected, Prediction
 from celery_proof.diagnosis.model import Risk
+from celery_proof.diagnosis.predictions import PREDICTORS
 from celery_proof.diagnosis.risk_rating import rate_risk
 from experimento.causes.catalogue import Diagnosis, Remedy, choose_remedy
-from experimento.causes.model import Deployment, Expected, Prediction
 from experimento.journal.workers import Publisher, Worker
 
 _TASK_SETTINGS = {
@@ -39,7 +40,7 @@ def _is_accepted(prediction: Prediction, expected: Expected) -> bool:
 
 def _predict_all(deployment: Deployment) -> Iterator[tuple[Diagnosis, Prediction]]:
     for diagnosis in Diagnosis:
-        for predict in diagnosis.cause.predictors:
+        for predict in PREDICTORS[diagnosis.cause]:
             yield from ((diagnosis, prediction) for prediction in predict(deployment))
 
 

@@ -17,6 +17,7 @@ from pydantic import TypeAdapter
 
 from celery_accounting.effects.record import EffectKind
 from celery_proof.diagnosis import history
+from celery_proof.diagnosis.deployment import Deployment
 from celery_proof.diagnosis.history import MESSAGE_KEYS, VALUE_KEYS, map_texts, mask_earlier_error
 from celery_proof.diagnosis.model import DiagnosisReport
 from celery_proof.proof.compare.usual import UsualRequest
@@ -30,7 +31,6 @@ from comun.i18n.language import _
 from comun.inputs import toml_reader
 from comun.inputs.text_reader import refuse_if_out_of_memory
 from comun.reasons import describe_error
-from experimento.causes.model import Deployment
 from experimento.runs.validation import check_memory_for_models
 from experimento.system.reading import System
 

@@ -1,23 +1,9 @@
 """A task is lost with its process, because its message was acknowledged early or is not requeued."""
 
-from collections.abc import Iterator
-
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.causes import vanished
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    Advice,
-    Case,
-    Cause,
-    Change,
-    Context,
-    CrashFacts,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-)
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
@@ -103,32 +89,6 @@ KILLED_CHILD = Cause(
 )
 
 
-@EARLY_ACK.predicts
-def _predict_early_ack(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if not task.acks_late and name != deployment.expected.periodic_task:
-            yield Prediction(
-                Fact("early_ack"), worker, name, changes=_list_changes(worker, name), outcomes=(Outcome.LOST,)
-            )
-
-
-@KILLED_CHILD.predicts
-def _predict_killed_child(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        is_requeued = task.retry_on_worker_lost or (task.acks_late and task.reject_on_worker_lost)
-        if worker.pool == "prefork" and not is_requeued and name != deployment.expected.periodic_task:
-            changes = _list_changes(worker, name)
-            outcomes = (Outcome.LOST, Outcome.FAILED)
-            yield Prediction(Fact("not_requeued"), worker, name, changes=changes, outcomes=outcomes)
-        if worker.pool == "prefork" and task.retry_on_worker_lost:  # even with `reject_on_worker_lost`
-            yield Prediction(Fact("last_retry"), worker, name, is_tradeoff=True)
-
-
-def _list_changes(worker: Worker, task: str) -> tuple[Change, ...]:
-    options = (option for option in ("acks_late", "reject_on_worker_lost") if not getattr(worker.task(task), option))
-    return tuple(Change.enabling(option, worker, task) for option in options)
-
-
 @EARLY_ACK.advises
 @KILLED_CHILD.advises
 def _choose_remedy(worker: Worker, task: str) -> Advice:
@@ -190,20 +150,6 @@ def _detect_silent_loss(context: Context, ending: Ending, task: Task) -> Case | 
             worker, task, Fact.of_worker("worker_killed" if worker.was_killed else "worker_ended", worker)
         )
     return case._replace(evidence=(*case.evidence, Fact("only_counted"))) if ending.cause is Reason.SOME_WAIT else case
-
-
-@KILLED_CHILD.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
-def _explain_dropped_message(crash: CrashFacts) -> Case | None:
-    if crash.trial is not KILLED_CHILD.trial or not crash.is_dropped:
-        return None
-    cause = Fact("acked_when_lost") if crash.acks_late else Fact.of("acked_early", task=crash.task)
-    return KILLED_CHILD.blame_crash(crash, Fact("child_died"), cause)
-
-
-@EARLY_ACK.explains_crash(Outcome.LOST, Outcome.FAILED)
-def _explain_early_ack(crash: CrashFacts) -> Case | None:
-    is_gone = crash.was_in_pool and crash.was_cut and not (crash.acks_late or crash.was_restarted)
-    return EARLY_ACK.blame_crash(crash, Fact.of("acked_early", task=crash.task)) if is_gone else None
 
 
 def _blame_early_ack(worker: Worker | None, task: Task, evidence: Fact) -> Case:

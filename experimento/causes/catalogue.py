@@ -5,7 +5,6 @@ from collections.abc import Mapping
 from enum import Enum
 
 from comun.i18n.language import _
-from experimento.account.outcomes import Outcome
 from experimento.causes import (
     acknowledgement,
     chord_body,
@@ -142,12 +141,6 @@ class Remedy(Enum):
     @property
     def runs_task_again(self) -> bool:
         return _ADVICE[self.value].runs_task_again
-
-
-def find_crash_cause(crash: model.CrashFacts, outcome: Outcome) -> model.Case | None:
-    """Return the case of the first rule that explains the harm of a deliberate crash."""
-    rules = sorted((rule for diagnosis in Diagnosis for rule in diagnosis.cause.crash_rules), key=lambda rule: rule[0])
-    return next(filter(None, (explain(crash) for _rank, own, explain in rules if own is outcome)), None)
 
 
 def respell_settings(text: str, names: Mapping[str, str]) -> str:

@@ -1,6 +1,5 @@
 """A chord's body is never sent, because the result backend lost count of its header."""
 
-from collections.abc import Iterator
 from itertools import pairwise
 
 from celery_accounting.event import Role
@@ -8,7 +7,7 @@ from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
 from experimento.account.workflow import is_poller
 from experimento.causes.acknowledgement import FIX_CRASH, KILLED_CHILD
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 
@@ -66,14 +65,6 @@ CHORD_BODY_UNSENT = Cause(
 @CHORD_BODY_UNSENT.advises
 def _choose_remedy(worker: Worker, _task: str) -> Advice:
     return LONGER_RESULTS if worker.chord_expires == worker.result_expires else LONGER_CHORDS
-
-
-@CHORD_BODY_UNSENT.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    deadline = deployment.expected.deadline
-    for worker in deployment.workers:
-        if worker.result_backend and (expires := worker.chord_expires) and expires < deployment.acceptable_hold:
-            yield Prediction(Fact.of("chord", seconds=expires), worker, is_tradeoff=expires >= deadline)
 
 
 @CHORD_BODY_UNSENT.detects(Outcome.UNDER_WAY, Outcome.LOST, rank=Rank.SPECIFIC)

@@ -1,10 +1,8 @@
 """A task is requeued without end, because each run kills its process."""
 
-from collections.abc import Iterator
-
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.redelivery import detect_redelivery
 from experimento.journal.tasks import Task
 
@@ -43,13 +41,6 @@ CRASH_LOOP = Cause(
     settings={"requeued_on_crash": N_("Una tarea que siempre mata su proceso vuelve a la cola sin fin.")},
 )
 CRASH_LOOP.advises(lambda worker, _task: DELIVERY_LIMIT if worker.uses_rabbitmq else COUNT_DELIVERIES)
-
-
-@CRASH_LOOP.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if worker.pool == "prefork" and task.acks_late and task.reject_on_worker_lost and not task.retry_on_worker_lost:
-            yield Prediction(Fact("requeued_on_crash"), worker, name, is_tradeoff=True)
 
 
 @CRASH_LOOP.detects(rank=Rank.CRASH_LOOP)

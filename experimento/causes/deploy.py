@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Fact, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
@@ -165,12 +165,3 @@ def _detect_kill_during_shutdown(context: Context, ending: Ending, task: Task) -
     if worker.task(task.name).acks_late:
         return None  # the broker should have kept its message
     return GRACE_EXCEEDED.blame(Fact.of_worker("killed_while_stopping", worker), Fact.of("acked_early", task=task.name))
-
-
-@FAULTY_SHUTDOWN.explains_crash(Outcome.LOST, Outcome.FAILED)
-def _explain_loss_while_stopping(crash: CrashFacts) -> Case | None:
-    """Blame a kombu from before 5.7, which does not return a message that it pops from Redis as the worker stops."""
-    worker = crash.worker
-    is_old = worker is not None and worker.transport == "redis" and (5, 0) <= worker.get_version("kombu") < (5, 7)
-    is_popped = not crash.was_cut and crash.ending.cause is Stage.HANDED_OVER
-    return FAULTY_SHUTDOWN.blame(Fact("popped_while_stopping")) if is_old and is_popped else None

@@ -1,22 +1,15 @@
 """A worker discards a message without running it: it is unknown, unreadable, expired or revoked."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from difflib import get_close_matches
 from functools import lru_cache
 
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import SECOND, Task
-from experimento.journal.workers import Worker, name_publishers
-
-_CONTENT_TYPES = {  # of kombu's serializers; `accept_content` takes either name
-    "json": "application/json",
-    "pickle": "application/x-python-serialize",
-    "yaml": "application/x-yaml",
-    "msgpack": "application/x-msgpack",
-}
+from experimento.journal.workers import Worker
 
 REGISTER_TASK = Advice(
     "register_task",
@@ -98,42 +91,6 @@ REVIEW_REVOKE = Advice(
     N_("Una tarea cancelada hay que enviarla otra vez, con otro id."),
 )
 REVOKED = Cause("revoked", N_("tarea cancelada"), "userguide/workers.html#worker-stopping", [REVIEW_REVOKE])
-
-
-@UNREGISTERED.predicts
-def _predict_unregistered(deployment: Deployment) -> Iterator[Prediction]:
-    for name in deployment.expected.tasks:
-        if not any(name in worker.tasks for worker in deployment.workers):
-            yield Prediction(Fact("unregistered"), task=name)
-
-
-@REFUSED_SERIALIZER.predicts
-def _predict_refused_serializer(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if _refuses(worker, task.serializer):
-            # A library may register a task that the application never publishes.
-            is_unused = name in deployment.expected.ignored and all(name not in beat.sent for beat in deployment.beats)
-            yield Prediction(Fact.of("serializer", serializer=task.serializer), worker, name, is_tradeoff=is_unused)
-        for serializer in (other for other in _CONTENT_TYPES if other != task.serializer):
-            publishers = [
-                publisher for publisher in deployment.publishers if publisher.serializers.get(name) == serializer
-            ]
-            if publishers and _refuses(worker, serializer):
-                fact = Fact.of("publisher_serializer", serializer=serializer, publishers=name_publishers(publishers))
-                yield Prediction(fact, worker, name)
-
-
-def _refuses(worker: Worker, serializer: str) -> bool:
-    content_type = _CONTENT_TYPES.get(serializer)  # unknown for a custom serializer, which may be accepted
-    return bool(content_type and worker.accept_content) and {serializer, content_type}.isdisjoint(worker.accept_content)
-
-
-@EXPIRED.predicts
-def _predict_expiry(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if task.expires:
-            is_enough = task.expires >= deployment.expected.deadline
-            yield Prediction(Fact.of("expires", seconds=task.expires), worker, name, is_enough)
 
 
 @UNREGISTERED.detects(Outcome.FAILED, Outcome.INCOMPLETE, rank=Rank.SPECIFIC)

@@ -1,10 +1,8 @@
 """A request has its effect twice, because its task ran again or was published twice."""
 
-from collections.abc import Iterator
-
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import Advice, Case, Cause, Context, CrashFacts, Deployment, Fact, Prediction, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.redelivery import ETA_BEYOND_TIMEOUT, RUN_BEYOND_TIMEOUT
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import Task
@@ -71,14 +69,6 @@ def _detect_double_retry(_context: Context, ending: Ending, task: Task) -> Case 
     return RETRIED_TWICE.blame(evidence) if ending.cause is Reason.RETRIED_TWICE else None
 
 
-@NOT_IDEMPOTENT.predicts
-def _predict_rerun(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        # Other pools than prefork may send an early acknowledgement long after the start.
-        if task.acks_late or task.retry_on_worker_lost or worker.pool != "prefork":
-            yield Prediction(Fact("rerun"), worker, name, is_tradeoff=True)
-
-
 @NOT_IDEMPOTENT.detects(Outcome.EFFECT_TWICE)
 def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     runs = Fact.of_deliveries(task)
@@ -97,15 +87,3 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
 def _detect_unrecorded(_context: Context, ending: Ending) -> Case | None:
     is_duplicate = ending.fate is Outcome.EFFECT_TWICE
     return Case.undecided((NOT_IDEMPOTENT, PUBLISHED_TWICE), Fact("several_effects")) if is_duplicate else None
-
-
-@NOT_IDEMPOTENT.explains_crash(Outcome.EFFECT_TWICE)
-def _explain_second_effect(_crash: CrashFacts) -> Case:
-    return NOT_IDEMPOTENT.blame(Fact("several_effects"))
-
-
-@NOT_IDEMPOTENT.explains_crash(Outcome.FAILED)
-def _explain_failed_rerun(crash: CrashFacts) -> Case | None:
-    """The request without a crash succeeded, so the second run failed on what the first one left."""
-    evidence = Fact.of("rerun_failed", error=crash.rerun_error)
-    return NOT_IDEMPOTENT.blame(evidence, remedy=ACCEPT_REPEAT) if crash.rerun_error else None

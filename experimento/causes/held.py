@@ -1,31 +1,16 @@
 """An unacknowledged message stays out of its queue until the visibility timeout, because its worker is gone."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes import hold_time
-from experimento.causes.model import (
-    LONG_HOLD,
-    MAY_RUN_TWICE,
-    RESTORE_QUEUE,
-    Advice,
-    Case,
-    Cause,
-    Change,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Scope,
-)
+from experimento.causes.model import LONG_HOLD, MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND, Stage, Task
 from experimento.journal.workers import Worker
 
 SHORT_VISIBILITY = int(LONG_HOLD)  # seconds: no advice lowers a timeout below this
-_DEFAULT_VISIBILITY = 3600  # seconds
-_DEFAULT_PERIOD = 100  # seconds between kombu's searches for overdue messages
+DEFAULT_PERIOD = 100  # seconds between kombu's searches for overdue messages
 _RECORDING_DELAY = 3  # seconds after which a live worker would have recorded a message that it took
 _MAX_SILENCE = 600  # seconds after which a holder that cannot be checked is suspect
 
@@ -101,36 +86,8 @@ HELD = Cause(
 )
 
 
-@HELD.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    workers = [worker for worker in deployment.workers if worker.visibility_timeout and worker.ack_emulation]
-    if not workers:
-        return
-    advised = hold_time.advise_timeout(deployment)
-    for worker in workers:
-        timeout = worker.visibility_timeout or 0.0
-        is_needed = hold_time.is_timeout_needed(deployment, timeout)
-        is_kept = is_needed or find_chosen_timeout(worker) > advised or hold_time.list_computed_delays(deployment)
-        changes = () if is_kept else (hold_time.change_timeout(worker, advised),)
-        yield Prediction(Fact.of("held", timeout=timeout), worker, is_tradeoff=is_needed, changes=changes)
-        if (period := worker.restore_period or 0) > max(deployment.acceptable_hold, _DEFAULT_PERIOD):
-            defaults = tuple(Change(Scope.OPTION, f"unacked_restore_{name}", 10) for name in ("interval", "throttle"))
-            yield Prediction(Fact.of("rare_sweep", seconds=period), worker, remedy=SWEEP_OFTEN, changes=defaults)
-    if _lacks_restorer(workers):
-        is_green = workers[0].pool in ("gevent", "eventlet")  # on Windows no pool has an event loop
-        changes = (Change(Scope.WORKER, "queues", RESTORE_QUEUE),) if is_green else ()
-        fact = Fact.of("never_restored", pool=workers[0].pool)
-        yield Prediction(fact, workers[0], remedy=ADD_RESTORER, changes=changes)
-
-
-def find_chosen_timeout(worker: Worker) -> float:
-    """Return a timeout that was raised on purpose, perhaps for an ETA that no journal shows; 0 if there is none."""
-    timeout = worker.visibility_timeout or 0.0
-    ignored = worker.configuration.ignored_timeout if worker.configuration else None
-    return max(timeout if timeout > _DEFAULT_VISIBILITY else 0.0, ignored or 0.0)
-
-
-def _lacks_restorer(workers: Sequence[Worker]) -> bool:
+def lacks_restorer(workers: Sequence[Worker]) -> bool:
+    """Return whether these workers use Redis, and none of them returns overdue messages to their queues."""
     on_redis = [worker for worker in workers if worker.transport == "redis"]
     return bool(on_redis) and not any(worker.restores_messages for worker in on_redis)
 
@@ -170,15 +127,6 @@ def _detect(context: Context, ending: Ending, task: Task) -> Case | None:
     return None
 
 
-def explain_hold(worker: Worker | None, crashed_at: float, *, held: float, is_stranded: bool) -> Iterator[Case]:
-    """Yield why a crash would have delayed its message. `held` is 0 if that delay is tolerated."""
-    if held:
-        fact = Fact.of("would_hold", limit=held, until=crashed_at + held)
-        yield HELD.blame(fact, remedy=HELD.choose_remedy(worker))
-    if is_stranded and worker:
-        yield HELD.blame(Fact.of("no_sweep", pool=worker.pool), remedy=ADD_RESTORER)
-
-
 def _blame_holder(context: Context, taken_at: float | None, holder: Fact, worker: Worker | None) -> Case:
     """Return a case that says when the message returns to its queue."""
     restorer = context.find_restorer(worker) or context.find_restorer(None)
@@ -191,11 +139,11 @@ def _blame_holder(context: Context, taken_at: float | None, holder: Fact, worker
         expiry = Fact.of("returns", limit=timeout, until=until, seconds=remaining)
     else:
         expiry = Fact.of("overdue", limit=timeout, until=until)
-    if _lacks_restorer(context.running):
+    if lacks_restorer(context.running):
         sweep = Fact.of("no_sweep", pool=context.running[0].pool)
         return HELD.blame(holder, expiry, sweep, remedy=ADD_RESTORER, weight=until)
-    period = min((worker.restore_period or _DEFAULT_PERIOD for worker in context.running), default=_DEFAULT_PERIOD)
-    sweep = Fact("sweep") if period == _DEFAULT_PERIOD else Fact.of("own_sweep", seconds=period)
+    period = min((worker.restore_period or DEFAULT_PERIOD for worker in context.running), default=DEFAULT_PERIOD)
+    sweep = Fact("sweep") if period == DEFAULT_PERIOD else Fact.of("own_sweep", seconds=period)
     if timeout > SHORT_VISIBILITY and remaining > 0:
         remedy = SHORTER_VISIBILITY
     else:

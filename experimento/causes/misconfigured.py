@@ -1,10 +1,7 @@
 """A setting is written under a name that Celery ignores, or two beat processes run one schedule."""
 
-from collections.abc import Iterator
-
 from comun.i18n.language import N_
-from experimento.causes.model import Advice, Cause, Deployment, Fact, Prediction
-from experimento.journal.workers import find_double_schedules, select_current_beats
+from experimento.causes.model import Advice, Cause
 
 RESPELL_SETTING = Advice(
     "respell_setting",
@@ -33,20 +30,3 @@ DOUBLE_SCHEDULE = Cause(
     [SINGLE_BEAT],
     settings={"two_beats": N_("Dos procesos beat publican las mismas tareas periódicas: {one} y {other}.")},
 )
-
-
-@IGNORED_SETTING.predicts
-def _predict_ignored(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        for written, setting in worker.configuration.ignored.items() if worker.configuration else ():
-            if setting in worker.names:
-                yield Prediction(Fact.of("ignored_setting", written=written, name=worker.names[setting]), worker)
-            else:
-                name = worker.names.get("broker_transport_options", "")
-                yield Prediction(Fact.of("ignored_option", written=written, option=setting, name=name), worker)
-
-
-@DOUBLE_SCHEDULE.predicts
-def _predict_double_schedule(deployment: Deployment) -> Iterator[Prediction]:
-    for task, (first, second) in find_double_schedules(select_current_beats(deployment.beats)).items():
-        yield Prediction(Fact.of("two_beats", one=first.label, other=second.label), task=task)

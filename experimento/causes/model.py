@@ -2,26 +2,22 @@
 
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from enum import Enum, IntEnum, auto
+from enum import IntEnum, auto
 from functools import cached_property
 from math import inf
 from typing import NamedTuple
 
 from celery_accounting.event import Role, Successor
 from comun.i18n.language import N_
-from experimento.account.evidence import QueueWait
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
 from experimento.causes.trials import Trial
 from experimento.journal.gaps import Damage
 from experimento.journal.tasks import SECOND, Stage, Task, find_request
-from experimento.journal.timings import Timing
-from experimento.journal.workers import Beat, Publication, Publisher, TaskSettings, Worker
+from experimento.journal.workers import Publication, Worker
 
 LONG_HOLD = 300.0  # seconds
-CONSUMER_TIMEOUT = 1800.0  # seconds: RabbitMQ's default
-RESTORE_QUEUE = "restore-only"  # of a worker that runs no task, and only returns overdue messages to Redis
 _REPLAYED = 50_000  # requests above which the account's sample stands for their tasks
 
 
@@ -90,109 +86,8 @@ class Case(NamedTuple):
         return cls(UNDECIDED, GATHER_EVIDENCE, evidence, candidates)
 
 
-class Scope(Enum):
-    """The place of a change."""
-
-    SETTING = auto()  # a Celery setting, by its documented name
-    OPTION = auto()  # a key of `broker_transport_options`
-    TASK = auto()  # an option of the predicted task, which overrides the setting
-    REDIS = auto()
-    RABBITMQ = auto()
-    WORKER = auto()  # another worker, for the queue that is the value
-
-
-class Change(NamedTuple):
-    """A value that removes a risk."""
-
-    scope: Scope
-    name: str
-    value: object
-
-    @classmethod
-    def enabling(cls, option: str, worker: Worker, task: str) -> Change:
-        """Return the change that turns on a task's option: in the application's settings, unless the task sets it."""
-        is_own = option in worker.task(task).overrides or getattr(worker.defaults, option, False)
-        return cls(Scope.TASK, option, value=True) if is_own else cls(Scope.SETTING, f"task_{option}", value=True)
-
-
-class Prediction(NamedTuple):
-    """A setting that allows a cause."""
-
-    fact: Fact
-    worker: Worker | None = None
-    task: str = ""  # empty if it concerns no task in particular
-    is_tradeoff: bool = False  # every choice of this setting has a cost
-    remedy: Advice | None = None  # by default, the one that the cause chooses for the worker
-    changes: tuple[Change, ...] = ()  # empty if no value removes it
-    publisher: Publisher | None = None  # the process that needs the changes, if it is not the worker
-    outcomes: tuple[Outcome, ...] = ()  # if the task accepts one of these, it accepts the whole risk
-
-
-@dataclass(frozen=True, slots=True)
-class Expected:
-    """The experiment file's description of the application. Durations are in seconds."""
-
-    deadline: float  # within which a request must finish
-    longest: float | None = None  # run time of the longest task, if the file states it
-    tasks: Sequence[str] = ()  # that each request publishes
-    queues: Sequence[str] = ()  # that the load publishes to
-    consumer_timeout: float = CONSUMER_TIMEOUT
-    long_hold: float = LONG_HOLD  # a delay after a crash that is acceptable whatever the deadline
-    accepted: Sequence[tuple[str, str]] = ()  # the task and the outcome of each `[[accept]]`
-    ignored: Sequence[str] = ()  # the tasks that belong to no request
-    periodic_task: str = ""  # its next tick makes up for a message that a crash drops
-
-
-class Deployment(NamedTuple):
-    """Everything that is known about an application before any request is sent."""
-
-    workers: Sequence[Worker]
-    expected: Expected
-    append_only: bool | None  # of Redis; None if unknown
-    eviction_policy: str | None = None  # likewise
-    timings: Mapping[str, Timing] = {}  # measured, by task name
-    beats: Sequence[Beat] = ()
-    queues: Mapping[str, QueueWait] = {}  # those in which something waits now
-    publishers: Sequence[Publisher] = ()  # the current ones
-    uncommitted: Sequence[Publication] = ()  # made before their commit, by code that still runs
-
-    @property
-    def acceptable_hold(self) -> float:
-        """The seconds up to which a timeout is a trade-off rather than a risk."""
-        return max(self.expected.long_hold, self.expected.deadline)
-
-    @property
-    def task_workers(self) -> list[Worker]:
-        """The workers that run tasks."""
-        return [worker for worker in self.workers if worker.queues != (RESTORE_QUEUE,)]
-
-    def list_tasks(self) -> Iterator[tuple[Worker, str, TaskSettings]]:
-        """Yield each of the application's tasks in each worker, with its name and settings."""
-        return ((worker, *task) for worker in self.task_workers for task in worker.own_tasks.items())
-
-
-class CrashFacts(NamedTuple):
-    """What a deliberate crash did to one task. Unlike an account, the proof knows how far the task had got."""
-
-    trial: Trial
-    task: str  # its name
-    worker: Worker | None
-    ending: Ending  # of the request, by the account
-    was_in_pool: bool  # the worker had started it
-    was_cut: bool  # its process was killed, and did not shut down by itself
-    was_restarted: bool  # it started again afterwards
-    is_dropped: bool  # the worker outlived its pool process, and did not requeue the message
-    rerun_error: str = ""  # with which the task failed when it ran again, after the crash had let its body begin
-
-    @property
-    def acks_late(self) -> bool:
-        return self.worker is not None and self.worker.task(self.task).acks_late
-
-
-CrashRule = Callable[[CrashFacts], Case | None]
 Rule = Callable[["Context", Ending, Task], Case | None]
 UnrecordedRule = Callable[["Context", Ending], Case | None]
-Predictor = Callable[[Deployment], Iterable[Prediction]]
 Adviser = Callable[[Worker, str], Advice]
 
 
@@ -211,8 +106,6 @@ class Cause:
     error_title: str = ""  # after an injected error, it replaces a `title` that names a crash
     rules: list[tuple[Rank, Outcome, Rule]] = field(default_factory=list, init=False)
     unrecorded_rules: list[UnrecordedRule] = field(default_factory=list, init=False)
-    crash_rules: list[tuple[Rank, Outcome, CrashRule]] = field(default_factory=list, init=False)
-    predictors: list[Predictor] = field(default_factory=list, init=False)
     adviser: Adviser | None = field(default=None, init=False)
 
     def detects(self, *outcomes: Outcome, rank: Rank = Rank.USUAL) -> Callable[[Rule], Rule]:
@@ -229,20 +122,6 @@ class Cause:
         self.unrecorded_rules.append(rule)
         return rule
 
-    def explains_crash(self, *outcomes: Outcome, rank: Rank = Rank.USUAL) -> Callable[[CrashRule], CrashRule]:
-        """Register a rule for crashes with these outcomes."""
-
-        def register(rule: CrashRule) -> CrashRule:
-            self.crash_rules += [(rank, outcome, rule) for outcome in outcomes]
-            return rule
-
-        return register
-
-    def predicts(self, predictor: Predictor) -> Predictor:
-        """Register a function that finds the settings that allow this cause."""
-        self.predictors.append(predictor)
-        return predictor
-
     def advises(self, adviser: Adviser) -> Adviser:
         """Register the function that picks a remedy for a worker and a task name. It names no setting that is on."""
         self.adviser = adviser
@@ -255,10 +134,6 @@ class Cause:
     def blame(self, *evidence: Fact, remedy: Advice | None = None, error: str = "", weight: float = 0.0) -> Case:
         """Return a case of this cause, by default with its first remedy."""
         return Case(self, remedy or self.remedies[0], evidence, (), error, weight)
-
-    def blame_crash(self, crash: CrashFacts, *evidence: Fact) -> Case:
-        """Return a case with the remedy that fits the crashed worker."""
-        return self.blame(*evidence, remedy=self.choose_remedy(crash.worker, crash.task))
 
     def blame_worker(self, worker: Worker | None, task: Task, *evidence: Fact) -> Case:
         """Return a case with the remedy that fits the worker. Without its settings, the evidence says so."""

@@ -1,16 +1,12 @@
 """Messages wait in a queue that no worker consumes."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 
-from comun.causes import Cause as QueueCause
-from comun.causes import Code
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Scope
+from experimento.causes.model import Advice, Case, Cause, Context, Fact
 from experimento.journal.tasks import Stage, Task
 from experimento.journal.workers import Worker
-
-_CANCELS_SINCE = {"thread": (5, 7), "gevent": (5, 5)}  # the Celery whose worker survives a cancellation in that pool
 
 CONSUME_QUEUE = Advice(
     "consume_queue",
@@ -51,37 +47,6 @@ NO_CONSUMER = Cause(
         "gives_up": N_("Un trabajador termina si el broker no responde durante unos {seconds}."),
     },
 )
-
-
-@NO_CONSUMER.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    for queue in deployment.expected.queues:
-        is_reported = queue in deployment.queues and deployment.queues[queue].cause == QueueCause(Code.NO_CONSUMER)
-        if not is_reported and not any(queue in worker.queues for worker in deployment.workers):
-            yield Prediction(Fact.of("no_consumer", queue=queue))
-
-
-@NO_CONSUMER.predicts
-def _predict_exit(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        if not worker.reconnects:
-            changes = (Change(Scope.SETTING, "broker_connection_retry", value=True),)
-            yield Prediction(Fact("no_reconnection"), worker, remedy=KEEP_RECONNECTING, changes=changes)
-        elif attempts := int(worker.max_reconnections or 0):
-            growing = min(attempts, 15)  # kombu pauses for 2, 4, 6… seconds, up to 30
-            outage = growing * (growing + 1) + 30.0 * (attempts - growing)
-            changes = (Change(Scope.SETTING, "broker_connection_max_retries", None),)
-            is_long = outage >= deployment.acceptable_hold
-            yield Prediction(Fact.of("gives_up", seconds=outage), worker, "", is_long, KEEP_RECONNECTING, changes)
-
-
-@NO_CONSUMER.predicts
-def _predict_failed_cancellation(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        is_exposed = worker.get_version("celery") < _CANCELS_SINCE.get(worker.pool, ())
-        if is_exposed and worker.cancels_on_disconnection and task.acks_late:
-            changes = (Change(Scope.SETTING, "worker_cancel_long_running_tasks_on_connection_loss", value=False),)
-            yield Prediction(Fact.of("cannot_cancel", pool=worker.pool), worker, name, False, NO_CANCELLATION, changes)
 
 
 @NO_CONSUMER.detects(Outcome.UNDER_WAY)

@@ -1,6 +1,5 @@
 """The broker delivers a message again, because its ETA or its run keeps it unacknowledged for too long."""
 
-from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import pairwise
@@ -10,15 +9,12 @@ from typing import NamedTuple
 from celery_accounting.event import ETA
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes import hold_time
-from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Rank, Scope
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import SECOND, Stage, Task, WorkerEvent, parse_time
 from experimento.journal.workers import Worker
 
 MIN_VISIBLE_SHARE = 0.5  # of a timeout that the journals must show, since a receipt is recorded after the delivery
 _MIN_CONSUMER_TIMEOUT = 900  # seconds: the shortest default of RabbitMQ's `consumer_timeout`
-_RABBITMQ_HEARTBEAT = 60.0  # seconds: its default; the lower of the two sides' values applies
-_FAST_HEARTBEAT = 4  # seconds: RabbitMQ then sends a frame at least every 2 s
 _MAX_STARTUP = 60  # seconds between a worker's connection to the broker and its record
 _RECONNECTION_DELAY = 3 * SECOND  # a worker records a reconnection at its next heartbeat
 
@@ -151,79 +147,6 @@ class _Redelivery(NamedTuple):
     delivered_at: float  # the first delivery, in epoch seconds
     held_for: float  # until the second
     wait_time: float | None  # until the run started; None if it had not started
-
-
-@ETA_BEYOND_TIMEOUT.predicts
-def _predict_distant_eta(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.task_workers:
-        if (timeout := hold_time.find_timeout(deployment, worker)) is not None:
-            yield Prediction(Fact.of("eta", timeout=timeout), worker, is_tradeoff=True)
-    yield from _predict_overruns(deployment, "long_delay", "long_delay_and_wait")
-
-
-@RUN_BEYOND_TIMEOUT.predicts
-def _predict_long_run(deployment: Deployment) -> Iterator[Prediction]:
-    yield from _predict_overruns(deployment, "long_run", "long_wait")
-    for worker, name, _task in deployment.list_tasks():
-        if (timeout := hold_time.find_timeout(deployment, worker)) is None:
-            continue
-        if hold_time.find_run_limit(deployment, worker, name) is None:
-            yield Prediction(Fact.of("unlimited_run", timeout=timeout), worker, name, is_tradeoff=True)
-        takes_one = worker.prefetch_disabled or (worker.pool == "solo" and not worker.uses_rabbitmq)
-        if worker.prefetch_multiplier == 0 and not takes_one:
-            changes = (Change(Scope.SETTING, "worker_prefetch_multiplier", 4),)
-            fact = Fact.of("unlimited_prefetch", timeout=timeout)
-            yield Prediction(fact, worker, remedy=LIMIT_PREFETCH, changes=changes)
-
-
-@RUN_BEYOND_TIMEOUT.predicts
-def _predict_missed_heartbeats(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, _task in deployment.list_tasks():
-        if worker.uses_rabbitmq and worker.pool == "solo" and worker.heartbeat:
-            heartbeat = min(worker.heartbeat, _RABBITMQ_HEARTBEAT)
-            is_long = (hold_time.find_longest_run(deployment, worker, name) or 0) >= heartbeat
-            if is_long or hold_time.find_run_limit(deployment, worker, name) is None:
-                fact = Fact.of("no_heartbeat", seconds=heartbeat)
-                changes = (Change(Scope.SETTING, "broker_heartbeat", 0),)
-                yield Prediction(fact, worker, name, not is_long, NO_HEARTBEAT, changes)
-
-
-@RUN_BEYOND_TIMEOUT.predicts
-def _predict_starved_acknowledgements(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.task_workers:
-        is_exposed = worker.uses_rabbitmq and not worker.has_event_loop and worker.get_version("celery") < (5, 7)
-        if is_exposed and worker.heartbeat and worker.heartbeat <= _FAST_HEARTBEAT:
-            changes = (Change(Scope.SETTING, "broker_heartbeat", 120),)
-            yield Prediction(
-                Fact.of("starved_acks", pool=worker.pool), worker, remedy=SLOWER_HEARTBEAT, changes=changes
-            )
-
-
-def _predict_overruns(deployment: Deployment, *codes: str) -> Iterator[Prediction]:
-    """Yield the tasks whose hold reaches the timeout for one of these reasons. Each reason quotes its longest hold."""
-    overruns: dict[tuple[str, float], list[hold_time.Hold]] = defaultdict(list)
-    for hold in hold_time.list_holds(deployment):
-        timeout = hold_time.find_timeout(deployment, hold.worker) or inf
-        if hold.total >= timeout and (code := _name_overrun(hold, timeout)) in codes:
-            overruns[code, timeout].append(hold)
-    for (code, timeout), holds in overruns.items():
-        part = {"long_delay": "delay", "long_run": "run"}.get(code, "total")
-        fact = Fact.of(code, timeout=timeout, longest=round(max(getattr(hold, part) for hold in holds), 1))
-        advised = hold_time.advise_timeout(deployment)
-        remedy = VISIBILITY_ABOVE_WAIT if code == "long_wait" and not holds[0].worker.uses_rabbitmq else None
-        yield from (Prediction(fact, hold.worker, hold.task, remedy=remedy) for hold in holds)
-        # On Redis the timeout that applies may be another worker's, and a longer one must stay.
-        for peer in deployment.workers:
-            if peer.transport == holds[0].worker.transport and (peer.visibility_timeout or 0) < advised:
-                yield Prediction(fact, peer, remedy=remedy, changes=(hold_time.change_timeout(peer, advised),))
-
-
-def _name_overrun(hold: hold_time.Hold, timeout: float) -> str:
-    if hold.delay >= timeout:
-        return "long_delay"
-    if hold.run >= timeout:
-        return "long_run"
-    return "long_wait" if hold.wait + hold.run >= timeout else "long_delay_and_wait"
 
 
 @ETA_BEYOND_TIMEOUT.detects(Outcome.UNDER_WAY)

@@ -3,29 +3,13 @@
 `comun.brokers.health` tells these apart, for the monitor's queue targets too.
 """
 
-from collections.abc import Iterator
-
 from comun.causes import Code
 from comun.i18n.language import N_
 from experimento.account.evidence import QueueWait
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    Advice,
-    Case,
-    Cause,
-    Change,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-    Scope,
-)
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.no_consumer import NO_CONSUMER
 from experimento.journal.tasks import Stage, Task
-
-_HANGING_KOMBU = (5, 7)
 
 RESTART_WORKER = Advice(
     "restart_worker",
@@ -114,21 +98,7 @@ BACKLOG = Cause(
 )
 
 
-@STALLED.predicts
-def _predict_hang(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.task_workers:
-        is_exposed = worker.transport == "redis" and worker.prefetch_multiplier == 1 and not worker.remote_control
-        if is_exposed and worker.has_event_loop and worker.get_version("kombu") >= _HANGING_KOMBU:
-            fact = Fact.of("hangs_after_restart", version=worker.versions["kombu"])
-            changes = (Change(Scope.SETTING, "worker_enable_remote_control", value=True),)
-            yield Prediction(fact, worker, remedy=REMOTE_CONTROL, changes=changes)
-        if worker.transport == "redis" and worker.prefetch_multiplier == 1 and worker.pool in ("gevent", "eventlet"):
-            # Remote control has a connection of its own there, so it does not wake the consumer.
-            wider = () if worker.has_prefetch_option else (Change(Scope.SETTING, "worker_prefetch_multiplier", 4),)
-            yield Prediction(Fact.of("green_hang", pool=worker.pool), worker, remedy=WIDER_PREFETCH, changes=wider)
-
-
-def _explain_wait(queue: str, wait: QueueWait) -> Case | None:
+def explain_wait(queue: str, wait: QueueWait) -> Case | None:
     """Diagnose why a queue's tasks are waiting."""
     if wait.cause is None:
         return None
@@ -146,31 +116,11 @@ def _explain_wait(queue: str, wait: QueueWait) -> Case | None:
     return Case.undecided((STALLED, POOL_STUCK, BACKLOG), Fact.of("unexplained_wait", queue=queue))
 
 
-def _predict_present(deployment: Deployment, *causes: Cause) -> Iterator[Prediction]:
-    """Yield the queues that have one of these causes right now. A backlog is only a limit."""
-    for queue, wait in deployment.queues.items():
-        if (case := _explain_wait(queue, wait)) and case.cause in causes:
-            yield Prediction(case.evidence[0], is_tradeoff=case.cause is BACKLOG, remedy=case.remedy)
-
-
-STALLED.predicts(lambda deployment: _predict_present(deployment, STALLED))
-POOL_STUCK.predicts(lambda deployment: _predict_present(deployment, POOL_STUCK))
-NO_CONSUMER.predicts(lambda deployment: _predict_present(deployment, NO_CONSUMER))
-
-
-@BACKLOG.predicts
-def _predict_waits(deployment: Deployment) -> Iterator[Prediction]:
-    yield from _predict_present(deployment, BACKLOG)
-    for queue, wait in deployment.queues.items():
-        if wait.cause and wait.age is not None:
-            yield Prediction(Fact.of("oldest_wait", queue=queue, seconds=round(wait.age, 1)), is_tradeoff=True)
-
-
 @STALLED.detects(Outcome.UNDER_WAY, rank=Rank.FALLBACK)
 def _detect(context: Context, ending: Ending, _task: Task) -> Case | None:
     request = context.account.request(ending.task)
     queues = context.account.queues
-    cases = (_explain_wait(queue, wait) for queue, wait in queues.items() if request in wait.requests)
+    cases = (explain_wait(queue, wait) for queue, wait in queues.items() if request in wait.requests)
     return next(filter(None, cases), None)
 
 
@@ -179,4 +129,4 @@ def _detect_unrecorded(context: Context, ending: Ending) -> Case | None:
     """The message's queue is unknown, so only one queue may have messages."""
     is_queued = (ending.fate, ending.cause) == (Outcome.UNDER_WAY, Stage.QUEUED)
     queues = context.account.queues
-    return _explain_wait(*next(iter(queues.items()))) if is_queued and len(queues) == 1 else None
+    return explain_wait(*next(iter(queues.items()))) if is_queued and len(queues) == 1 else None

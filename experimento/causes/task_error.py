@@ -1,22 +1,8 @@
 """A task raises an exception that no other cause explains."""
 
-from collections.abc import Iterator
-
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    Advice,
-    Case,
-    Cause,
-    Change,
-    Context,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-    Scope,
-)
+from experimento.causes.model import MAY_RUN_TWICE, Advice, Case, Cause, Context, Fact, Rank
 from experimento.journal.tasks import Task
 
 FIX_OR_RETRY = Advice(
@@ -57,14 +43,6 @@ TASK_ERROR = Cause(
         )
     },
 )
-
-
-@TASK_ERROR.predicts
-def _predict_blind_deduplication(deployment: Deployment) -> Iterator[Prediction]:
-    for worker, name, task in deployment.list_tasks():
-        if worker.deduplicates and not worker.result_backend and (task.acks_late or worker.defaults.acks_late):
-            changes = (Change(Scope.SETTING, "worker_deduplicate_successful_tasks", value=False),)
-            yield Prediction(Fact("blind_deduplication"), worker, name, remedy=NO_DEDUPLICATION, changes=changes)
 
 
 @TASK_ERROR.detects(Outcome.FAILED, rank=Rank.FALLBACK)

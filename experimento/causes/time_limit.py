@@ -1,14 +1,12 @@
 """A run is stopped at its time limit."""
 
-from collections.abc import Iterator
 from itertools import pairwise
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Change, Context, Deployment, Fact, Prediction, Rank, Scope
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.redelivery import MIN_VISIBLE_SHARE
 from experimento.journal.tasks import SECOND, Task
-from experimento.journal.workers import Worker
 
 _SETTINGS_BY_ERROR = {"TimeLimitExceeded": "time_limit", "SoftTimeLimitExceeded": "soft_time_limit"}
 
@@ -47,32 +45,6 @@ TIME_LIMIT = Cause(
         "timeout_loop": N_("Una tarea que supera su límite de {seconds} no se confirma, y puede repetirse sin fin."),
     },
 )
-
-
-@TIME_LIMIT.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    longest = deployment.expected.longest
-    for worker, name, task in deployment.list_tasks():
-        if (limit := worker.get_enforced_limit(name)) is None:
-            if task.time_limit or task.soft_time_limit:
-                setting = "time_limit" if task.time_limit else "soft_time_limit"
-                fact = Fact.of("limit_ignored", pool=worker.pool, setting=setting)
-                yield Prediction(fact, worker, name, is_tradeoff=True, remedy=USE_PREFORK)
-            continue
-        first = limit if worker.pool == "gevent" else task.soft_time_limit or limit
-        yield Prediction(Fact.of("time_limit", seconds=first), worker, name, longest is None or first >= longest)
-        if task.time_limit and task.acks_late and not task.acks_on_timeout:
-            yield Prediction(
-                Fact.of("timeout_loop", seconds=limit), worker, name, remedy=ACK_ON_TIMEOUT,
-                changes=(_enable_ack_on_timeout(worker, name),),
-            )  # fmt: skip
-
-
-def _enable_ack_on_timeout(worker: Worker, task: str) -> Change:
-    """Use the option of Celery 5.7 where it exists. A task's own value of either option overrides the settings."""
-    option = "acks_on_timeout" if "task_acks_on_timeout" in worker.names else "acks_on_failure_or_timeout"
-    is_own = worker.defaults.acks_on_timeout or option in worker.task(task).overrides
-    return Change(Scope.TASK if is_own else Scope.SETTING, option if is_own else f"task_{option}", value=True)
 
 
 @TIME_LIMIT.detects(Outcome.FAILED)

@@ -1,11 +1,11 @@
 """A task is published before its transaction commits, so a worker may look for a row that it cannot see yet."""
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome
-from experimento.causes.model import Advice, Case, Cause, Context, Deployment, Fact, Prediction, Rank
+from experimento.causes.model import Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.task_error import TASK_ERROR
 from experimento.journal.tasks import SECOND, Task
 from experimento.journal.workers import Publication
@@ -67,13 +67,6 @@ PUBLISHED_BEFORE_COMMIT = Cause(
     settings={"open_transaction": _OPEN_TRANSACTION},
     is_observed=True,
 )
-
-
-@PUBLISHED_BEFORE_COMMIT.predicts
-def _predict(deployment: Deployment) -> Iterator[Prediction]:
-    return (
-        Prediction(describe_publication(publication), task=publication.task) for publication in deployment.uncommitted
-    )
 
 
 @PUBLISHED_BEFORE_COMMIT.detects(Outcome.FAILED, rank=Rank.FALLBACK)

@@ -1,32 +1,15 @@
 """A message leaves the broker unacknowledged: a restart, an eviction, a purge, or a death right after its pop."""
 
 from bisect import bisect_left
-from collections.abc import Iterator
 
 from comun.i18n.language import N_
 from experimento.account.outcomes import Ending, Outcome, Reason
-from experimento.causes.model import (
-    MAY_RUN_TWICE,
-    UNDECIDED,
-    Advice,
-    Case,
-    Cause,
-    Change,
-    Context,
-    CrashFacts,
-    Deployment,
-    Fact,
-    Prediction,
-    Rank,
-    Scope,
-)
+from experimento.causes.model import MAY_RUN_TWICE, UNDECIDED, Advice, Case, Cause, Context, Fact, Rank
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import SECOND, Stage, Task
-from experimento.journal.workers import Worker, name_publishers
+from experimento.journal.workers import Worker
 
 _RESOLUTION = 1.0  # seconds: Redis reports its uptime in whole seconds
-_PERSIST = Change(Scope.SETTING, "task_default_delivery_mode", "persistent")
-_CONFIRM = Change(Scope.OPTION, "confirm_publish", value=True)
 
 APPEND_ONLY = Advice(
     "append_only",
@@ -177,49 +160,6 @@ def _choose_remedy(worker: Worker, _task: str) -> Advice:
     return KEEP_BROKER_DATA if worker.persistent_messages and not worker.transient_queues else PERSISTENT_MESSAGES
 
 
-@BROKER_RESTART.predicts
-def _predict_restart(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        if worker.transport == "redis" and deployment.append_only is False:
-            yield Prediction(Fact("no_append_only"), worker, changes=(Change(Scope.REDIS, "appendonly", "yes"),))
-        if worker.uses_rabbitmq and (worker.transient_queues or not worker.persistent_messages):
-            yield Prediction(Fact("transient"), worker, changes=() if worker.persistent_messages else (_PERSIST,))
-        if worker.uses_rabbitmq and worker.confirm_publish is False:
-            yield Prediction(Fact("unconfirmed"), worker, remedy=CONFIRM_PUBLISH, changes=(_CONFIRM,))
-
-
-@BROKER_RESTART.predicts
-def _predict_for_publishers(deployment: Deployment) -> Iterator[Prediction]:
-    """Yield what the publishers lack. While a worker lacks it too, both are one risk."""
-    workers = [worker for worker in deployment.workers if worker.uses_rabbitmq]
-    publishers = [publisher for publisher in deployment.publishers if publisher.transport == "amqp"]
-    for code, field, remedy, change in (
-        ("transient", "persistent_messages", PERSISTENT_MESSAGES, _PERSIST),
-        ("unconfirmed", "confirm_publish", CONFIRM_PUBLISH, _CONFIRM),
-    ):
-        lacking = [publisher for publisher in publishers if getattr(publisher, field) is False]
-        is_shared = any(getattr(worker, field) is False for worker in workers)
-        fact = Fact(code) if is_shared else Fact.of(f"{code}_publisher", publishers=name_publishers(lacking))
-        yield from (Prediction(fact, remedy=remedy, changes=(change,), publisher=publisher) for publisher in lacking)
-
-
-@EVICTED.predicts
-def _predict_eviction(deployment: Deployment) -> Iterator[Prediction]:
-    if (policy := deployment.eviction_policy or "").startswith("allkeys"):  # the others spare keys without an expiry
-        changes = (Change(Scope.REDIS, "maxmemory-policy", "noeviction"),)
-        yield Prediction(Fact.of("eviction", policy=policy), changes=changes)
-
-
-@POP_GAP.predicts
-def _predict_pop_gap(deployment: Deployment) -> Iterator[Prediction]:
-    for worker in deployment.workers:
-        if worker.transport == "redis":
-            yield Prediction(Fact("pop_gap"), worker, is_tradeoff=True)
-            if not worker.ack_emulation:
-                changes = (Change(Scope.OPTION, "ack_emulation", value=True),)
-                yield Prediction(Fact("no_ack_emulation"), worker, remedy=ACK_EMULATION, changes=changes)
-
-
 @BROKER_RESTART.detects(Outcome.LOST, rank=Rank.FALLBACK)
 def _detect_loss(context: Context, ending: Ending, task: Task) -> Case | None:
     return explain_vanished(context, task) if isinstance(ending.cause, Stage) else None
@@ -341,9 +281,3 @@ def _explain_on_rabbitmq(context: Context, task: Task | None) -> Case:
     if transient and reconnections:
         return BROKER_RESTART.blame(*evidence, remedy=BROKER_RESTART.choose_remedy(transient[0]))
     return Case.undecided((BROKER_RESTART, REMOVED), *evidence, Fact("uptime_unknown"))
-
-
-@BROKER_RESTART.explains_crash(Outcome.LOST, Outcome.FAILED, rank=Rank.SPECIFIC)
-def _explain_broker_crash(crash: CrashFacts) -> Case | None:
-    is_gone = crash.trial is BROKER_RESTART.trial and not crash.was_restarted
-    return BROKER_RESTART.blame_crash(crash, Fact("gone_with_broker")) if is_gone else None

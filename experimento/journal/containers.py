@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from celery_accounting.worker_record import SUFFIX
 from comun import files
-from experimento.journal import segments
 from experimento.journal.workers import Worker
 
 ENDED = ".ended"
@@ -89,24 +88,3 @@ def mark_ended(folders: Iterable[Path], worker: Worker, process: str = "") -> No
 def name_mark(host: str, process: str) -> str:
     """Return the name of the file that marks a process's end."""
     return f"{host}.{process}{ENDED}".replace(os.sep, "_")
-
-
-def drop_replaced_workers(workers: Iterable[Worker], folders: Iterable[Path]) -> list[Worker]:
-    """Leave out the workers whose container seems to have been recreated, which gives it a new hostname.
-
-    Such a worker cannot be checked, and has been silent since a later one with its name and queues started,
-    whether or not that one still runs. A replica that has only been idle counts again with its next task.
-    """
-    workers = list(workers)
-    last_writes = dict[str, float]()
-    for path in find_record_files(folders, segments.SUFFIX):
-        with suppress(OSError):
-            host = path.stem.rpartition(".")[0]
-            last_writes[host] = max(last_writes.get(host, 0.0), path.stat().st_mtime)
-
-    def replaces(new: Worker, old: Worker) -> bool:
-        is_same_service = old.node.partition("@")[0] == new.node.partition("@")[0] and {*old.queues} <= {*new.queues}
-        last_sign = max(old.started, 0.0 if old.host == new.host else last_writes.get(old.host, 0.0))
-        return is_same_service and last_sign < new.started
-
-    return [old for old in workers if old.is_alive is not None or not any(replaces(new, old) for new in workers)]

@@ -122,25 +122,6 @@ def _first(deliveries: list[Delivery]) -> Delivery | None:
     return deliveries[0] if deliveries else None
 
 
-def has_queued_retry(events: Iterable[Event]) -> bool:
-    """Return whether a run has published its own task again, and no worker has received that task since it started.
-
-    Counting cannot tell: a receipt whose publisher keeps no journal would stand for that of the retry. Nor can the
-    order alone: in a thread pool, a task may start before its parent has recorded its publication.
-    """
-    started: set[tuple[str, str]] = set()  # the task and the process of each run since its task's last receipt
-    queued: set[str] = set()
-    for event in events:
-        if event.kind == Kind.RECEIVED:
-            started = {(task, process) for task, process in started if task != event.task}
-            queued.discard(event.task)
-        elif event.kind == Kind.STARTED:
-            started.add((event.task, event.process))
-        elif event.kind == Kind.PUBLISHED and event.parent == event.task and (event.task, event.process) in started:
-            queued.add(event.task)
-    return bool(queued)
-
-
 def is_final_failure(event: Event) -> bool:
     """Return whether an event ends a message without success, and without another delivery."""
     return event.kind in _FAILURES and event.detail != REQUEUED

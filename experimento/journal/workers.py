@@ -1,14 +1,12 @@
 """The recorded delivery settings of a Celery worker. Durations are in seconds, and times in epoch seconds."""
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any
 
 from celery_accounting.effects.record import Effect
 from experimento.runs.validation import Integer, Number, Text
-
-PUBLISHER_SILENCE = 86_400.0  # after which a publisher that cannot be checked no longer counts
 
 
 @dataclass(frozen=True, slots=True)
@@ -238,47 +236,6 @@ class Publication:
     where: str  # the application's `file:line`
     parent: str = ""  # the id of the task that published it
     uncommitted: Effect | None = None  # the first write of a transaction that was still open
-
-
-def select_current_publishers(publishers: Collection[Publisher], now: float) -> list[Publisher]:
-    """Return the running publishers.
-
-    One that cannot be checked has ended if it has not published for a day, or since a successor began to.
-    """
-    latest_starts = {
-        publisher.role: publisher.started for publisher in sorted(publishers, key=lambda publisher: publisher.started)
-    }
-
-    def is_outdated(publisher: Publisher) -> bool:
-        successor = latest_starts[publisher.role]
-        return now - publisher.seen > PUBLISHER_SILENCE or successor > max(publisher.seen, publisher.started)
-
-    return [
-        publisher
-        for publisher in publishers
-        if publisher.is_alive or (publisher.is_alive is None and not is_outdated(publisher))
-    ]
-
-
-def name_publishers(publishers: Iterable[Publisher]) -> str:
-    """Return a text such as "`gunicorn` (web1, PID 7, +3)", with one entry for all the processes of a program."""
-    programs: dict[str, dict[tuple[str, str], None]] = {}
-    for publisher in publishers:
-        programs.setdefault(publisher.program, {})[publisher.host, publisher.process.partition(".")[0]] = None
-    names = []
-    for program, ((host, pid), *others) in programs.items():
-        names.append(f"`{program}` ({host}, PID {pid}{f', +{len(others)}' if others else ''})")
-    return ", ".join(names)
-
-
-def select_current_beats(beats: Collection[Beat]) -> list[Beat]:
-    """Return the running beats. One that cannot be checked has ended once another has taken two turns without it."""
-
-    def is_outdated(beat: Beat) -> bool:
-        turns = ((times[-1], other.sent.get(task)) for task, times in beat.sent.items() for other in beats)
-        return any(theirs and last < theirs[1] for last, theirs in turns)
-
-    return [beat for beat in beats if beat.is_alive or (beat.is_alive is None and not is_outdated(beat))]
 
 
 def find_double_schedules(beats: Iterable[Beat]) -> dict[str, tuple[Beat, Beat]]:

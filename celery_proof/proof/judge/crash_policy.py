@@ -5,6 +5,7 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Action, EffectKind
 from celery_proof.proof.compare.request import ObservedRequest
+from celery_proof.proof.judge.crash_causes import explain_hold, find_crash_cause
 from celery_proof.proof.judge.crash_outcome import (
     ComparedState,
     has_ended_well,
@@ -22,19 +23,14 @@ from celery_proof.proof.model.harm import Harm, HarmKind, describe_differences, 
 from celery_proof.proof.model.mechanism import Mechanism, classify_loss, classify_repeat
 from celery_proof.proof.model.points import CrashPoint, Deviation, EffectDifference
 from celery_proof.proof.model.recording import OwnedEffect
-from comun.secrets import mask
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes import effects
-from experimento.causes.catalogue import find_crash_cause
 from experimento.causes.crashed import OTHER_CONTENT, UNCOUNTED_REPEAT
 from experimento.causes.discarded import EXPIRED, OUTLAST_HOLD
 from experimento.causes.duplicates import NOT_IDEMPOTENT
 from experimento.causes.endings import describe_ending
 from experimento.causes.findings import Finding
-from experimento.causes.held import explain_hold
-from experimento.causes.model import UNDECIDED, CrashFacts, Fact
-from experimento.journal.deliveries import Deliveries, is_final_failure
-from experimento.journal.tasks import SECOND
+from experimento.causes.model import UNDECIDED, Fact
 
 _CERTAIN = (HarmKind.LOST, HarmKind.FAILED, HarmKind.REPEATED)
 
@@ -123,7 +119,7 @@ def _list_harms(crash: Crash, state: ComparedState, branch_kind: HarmKind, toler
             harms += _adopt_findings(branch.findings, branch.harm, crash, state)
     if branch_kind in (HarmKind.LOST, HarmKind.FAILED):
         return _explain_deploy(crash, state, harms) or harms
-    harms += _explain_hold(crash, tolerated_hold)
+    harms += explain_hold(crash, tolerated_hold)
     return _explain_deploy(crash, state, harms) + harms
 
 
@@ -135,7 +131,7 @@ def _explain_crashed_branch(crash: Crash, state: ComparedState, kind: HarmKind) 
         expiry = EXPIRED.blame(Fact.of("expired_in_hold", seconds=crash.held), remedy=OUTLAST_HOLD)
         return [Harm.blame(kind, crash.point, expiry)]
     if crash.task and kind in _CERTAIN:
-        if case := find_crash_cause(_collect_facts(crash, state), Outcome(kind.finding_outcome)):
+        if case := find_crash_cause(crash, state, kind):
             return [Harm.blame(kind, crash.point, case)]
     elif crash.task and kind is not HarmKind.UNDECIDED:  # it survived its crash
         return []
@@ -147,12 +143,6 @@ def _adopt_findings(findings: Sequence[Finding], kind: HarmKind, crash: Crash, s
     if not findings and kind in _CERTAIN:
         return [Harm.blame(kind, crash.point, UNDECIDED.blame())]
     return [Harm.from_finding(finding, crash.point, judge_other_tasks(crash, state)) for finding in findings]
-
-
-def _explain_hold(crash: Crash, tolerated_hold: float) -> list[Harm]:
-    harmful_hold = crash.held if crash.held > tolerated_hold else 0.0
-    cases = explain_hold(crash.worker, crash.time / SECOND, held=harmful_hold, is_stranded=crash.is_stranded)
-    return [Harm.blame(HarmKind.DELAYED, crash.point, case) for case in cases]
 
 
 def _explain_deploy(crash: Crash, state: ComparedState, harms: Sequence[Harm]) -> list[Harm]:
@@ -225,29 +215,4 @@ def _explain_unknown(branch_outcome: HarmKind, state: ComparedState) -> str:
     for branch in state.others:
         if branch.harm:
             return describe_ending(branch.ending, None)
-    return ""
-
-
-def _collect_facts(crash: Crash, state: ComparedState) -> CrashFacts:
-    return CrashFacts(
-        crash.point.trial,
-        crash.point.task,
-        crash.worker,
-        state.ending,
-        was_in_pool=crash.point.step.is_in_pool,
-        was_cut=crash.was_cut,
-        was_restarted=was_restarted(crash, state.events),
-        is_dropped=crash.is_dropped,
-        rerun_error=_find_rerun_error(crash, state),
-    )
-
-
-def _find_rerun_error(crash: Crash, state: ComparedState) -> str:
-    """Return the error with which a task failed when it ran again, if its crashed run had begun; otherwise ""."""
-    if not crash.has_begun:
-        return ""
-    for run in Deliveries(state.events):
-        is_rerun = run.task == crash.task and run.start is not None and int(run.start.time) > crash.time
-        if is_rerun and run.end and is_final_failure(run.end):
-            return mask(run.end.detail)
     return ""

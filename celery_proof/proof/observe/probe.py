@@ -4,7 +4,7 @@ import math
 import time
 import uuid
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from celery_accounting import faults
@@ -17,7 +17,7 @@ from celery_proof.proof.observe.time_limits import TimeLimits
 from comun.config.durations import spoken
 from comun.i18n.language import _
 from comun.secrets import mask
-from experimento.journal.deliveries import DeliveryState, has_queued_retry, is_expiry
+from experimento.journal.deliveries import DeliveryState, is_expiry
 from experimento.journal.reader import Journals
 from experimento.journal.siblings import Siblings
 from experimento.journal.trace import Trace
@@ -344,3 +344,22 @@ def _has_requeued_run(events: Sequence[Event]) -> bool:
 def _count_expiry_as_receipt(event: Event) -> Event:
     """A worker records no receipt of a message that has already expired, only that it discards it."""
     return event._replace(kind=Kind.RECEIVED) if is_expiry(event) else event
+
+
+def has_queued_retry(events: Iterable[Event]) -> bool:
+    """Return whether a run has published its own task again, and no worker has received that task since it started.
+
+    Counting cannot tell: a receipt whose publisher keeps no journal would stand for that of the retry. Nor can the
+    order alone: in a thread pool, a task may start before its parent has recorded its publication.
+    """
+    started: set[tuple[str, str]] = set()  # the task and the process of each run since its task's last receipt
+    queued: set[str] = set()
+    for event in events:
+        if event.kind == Kind.RECEIVED:
+            started = {(task, process) for task, process in started if task != event.task}
+            queued.discard(event.task)
+        elif event.kind == Kind.STARTED:
+            started.add((event.task, event.process))
+        elif event.kind == Kind.PUBLISHED and event.parent == event.task and (event.task, event.process) in started:
+            queued.add(event.task)
+    return bool(queued)

@@ -12,8 +12,9 @@ from celery_accounting.publisher_record import SUFFIX
 from celery_proof.diagnosis.inspection import inspect_deployment, read_current_workers
 from celery_proof.diagnosis.model import ENDED_UNCOMMITTED, RiskState, judge_risks
 from celery_proof.diagnosis.report.risk_text import explain_risk
+from celery_proof.diagnosis.running_code import select_running
 from experimento.causes.catalogue import Diagnosis
-from experimento.journal.uncommitted import read_publications, select_running
+from experimento.journal.uncommitted import read_publications
 from experimento.system.reading import read_system
 from tests.support.flawed import flawed
 

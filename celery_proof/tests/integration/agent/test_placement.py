@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 from pydantic import TypeAdapter
 
+from celery_proof.diagnosis.deployment import Change, Scope
 from celery_proof.diagnosis.patch import write_settings
-from experimento.causes.model import Change, Scope
 from experimento.journal.workers import Configuration
 from tests.support import accounted, forks
 from tests.support.pasting import FLASK_FACTORY, MAKE_CELERY, paste, write_files

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
+from celery_proof.diagnosis.deployment import Change, Scope
 from celery_proof.diagnosis.patch import write_settings
-from experimento.causes.model import Change, Scope
 from experimento.journal.workers import Configuration
 from tests.support import accounted
 

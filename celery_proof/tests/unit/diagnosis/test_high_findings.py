@@ -12,6 +12,7 @@ from celery_accounting.effects.record import CALLBACK_RUN, Action, EffectKind
 from celery_accounting.faults import Fault
 from celery_proof.diagnosis import history
 from celery_proof.diagnosis.assembly import add_usual_effects
+from celery_proof.diagnosis.deployment import Deployment, Expected
 from celery_proof.diagnosis.model import Acceptance, choose_exit_code
 from celery_proof.diagnosis.ranking import rank_findings
 from celery_proof.diagnosis.replay import NeedsNewTrials, choose_severity, replay_proof
@@ -46,7 +47,7 @@ from celery_proof.tests.unit.diagnosis.test_risks import worker
 from celery_proof.tests.unit.proof.test_severity import make_usual, time_run
 from comun.i18n.language import use_language
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Deployment, Expected, Fact
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.exits import Exit
 from experimento.journal.workers import Configuration

@@ -6,16 +6,17 @@ import pytest
 
 from celery_accounting.event import Event
 from celery_proof.diagnosis import history
+from celery_proof.diagnosis.deployment import Deployment, Expected
 from celery_proof.diagnosis.planning import plan_patch
 from celery_proof.diagnosis.report import render
 from celery_proof.diagnosis.report.risk_text import explain_risk
 from celery_proof.diagnosis.risks import list_risks
+from celery_proof.diagnosis.running_code import select_current_publishers
+from celery_proof.diagnosis.timings import Timing, measure_timings
 from celery_proof.tests.unit.diagnosis.test_reports import report, text_of
 from celery_proof.tests.unit.diagnosis.test_risks import LATE, worker
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Deployment, Expected
-from experimento.journal.timings import Timing, measure_timings
-from experimento.journal.workers import Beat, Configuration, Publisher, TaskSettings, select_current_publishers
+from experimento.journal.workers import Beat, Configuration, Publisher, TaskSettings
 
 PLAIN = Configuration(module="settings")
 RABBITMQ = {"transport": "amqp", "visibility_timeout": None}

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
+from celery_proof.diagnosis.deployment import Deployment, Expected
 from celery_proof.diagnosis.risks import collect_settings, list_risks
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.model import Deployment, Expected
 from experimento.journal.workers import TaskSettings, Worker
 
 LATE = TaskSettings(acks_late=True, reject_on_worker_lost=True)

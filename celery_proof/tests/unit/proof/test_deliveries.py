@@ -3,7 +3,8 @@
 import pytest
 
 from celery_accounting.event import Event
-from experimento.journal.deliveries import Deliveries, has_queued_retry
+from celery_proof.proof.observe.probe import has_queued_retry
+from experimento.journal.deliveries import Deliveries
 
 
 def follow(*lines):

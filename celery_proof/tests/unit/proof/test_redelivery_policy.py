@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from celery_proof.diagnosis.deployment import Deployment, Expected
 from celery_proof.diagnosis.model import Risk
 from celery_proof.diagnosis.risk_rating import add_redeliveries
 from celery_proof.proof.judge.occasion import can_be_high, is_long_task
@@ -13,7 +14,7 @@ from celery_proof.proof.model.points import Rival
 from celery_proof.proof.model.row import SecondRun
 from celery_proof.tests.support.trials import TASK, call, make_trial
 from experimento.causes.catalogue import Diagnosis
-from experimento.causes.model import Deployment, Expected, Fact
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 
 MAIL = call("mail", "smtp:25")

@@ -6,6 +6,7 @@ import pytest
 
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.event import Event, Kind
+from celery_proof.diagnosis.deployment import Deployment, Expected
 from celery_proof.diagnosis.model import Risk
 from celery_proof.diagnosis.risk_rating import rate_risk
 from celery_proof.proof.judge.model import Analysis
@@ -19,7 +20,7 @@ from celery_proof.proof.model.steps import CrashStep
 from celery_proof.tests.support.trials import call, make_trial
 from experimento.account.outcomes import Ending, Outcome
 from experimento.causes.catalogue import Diagnosis, Remedy
-from experimento.causes.model import Deployment, Expected, Fact
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from experimento.journal.tasks import Stage
 

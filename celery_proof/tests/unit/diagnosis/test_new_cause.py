@@ -1,4 +1,4 @@
-"""A new cause is one module and one row of the catalogue."""
+"""A new cause is one module and one row of the catalogue, and one rule if `diagnose` is to predict it."""
 
 import json
 import shutil
@@ -9,7 +9,7 @@ from pathlib import Path
 from experimento import causes
 
 MODULE = """
-from experimento.causes.model import Advice, Cause, Fact, Prediction
+from experimento.causes.model import Advice, Cause, Fact
 from experimento.causes.trials import Trial
 from experimento.account.outcomes import Outcome
 
@@ -17,10 +17,6 @@ FULL_DISK = Cause(
     "full_disk", "full disk", "faq.html", [Advice("free_space", "Free some space.", "Old files go.")], Trial.CHILD_KILL,
     evidence={"no_space": "`{task}` found no space."}, settings={"local_results": "Results fill {node}."},
 )
-
-@FULL_DISK.predicts
-def predict(deployment):
-    return [Prediction(Fact.of_worker("local_results", worker), worker) for worker in deployment.workers]
 
 @FULL_DISK.detects(Outcome.FAILED)
 def detect(context, ending, task):
@@ -33,15 +29,21 @@ import experimento
 folder = Path(sys.argv[1])
 experimento.__path__.insert(0, str(folder))
 from experimento.causes.findings import describe_finding, to_document
-from experimento.causes.model import Expected
+from experimento.causes.full_disk import FULL_DISK
+from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
 from celery_proof.diagnosis import history
 from celery_proof.diagnosis import model
 from celery_proof.diagnosis.report import render
 from celery_proof.diagnosis import risks as predictions
-from experimento.causes.model import Deployment
+from celery_proof.diagnosis.deployment import Deployment, Expected, Prediction
+from celery_proof.diagnosis.predictions import predicts
 from celery_proof.proof.under_load import Proof
 from tests.unit.experimento.account.test_diagnosis import failed, only, received, started, worker
+
+@predicts(FULL_DISK)
+def predict(deployment):
+    return [Prediction(Fact.of_worker("local_results", worker), worker) for worker in deployment.workers]
 
 finding = only([received(), started(), failed("OSError: [Errno 28]")], [worker()])
 risks = predictions.list_risks(Deployment([worker()], Expected(10), True))

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from math import ceil
 from typing import NamedTuple
 
-from experimento.causes.model import Change, Deployment, Scope
-from experimento.journal.timings import Timing
+from celery_proof.diagnosis.deployment import Change, Deployment, Scope
+from celery_proof.diagnosis.timings import Timing
 from experimento.journal.workers import Worker
 
 MARGIN = 1.5  # of an advised timeout over the longest known hold
 _MAX_MARGIN = 2.0  # above which the hold no longer explains a long timeout
+_DEFAULT_VISIBILITY = 3600  # seconds
 
 
 class Hold(NamedTuple):
@@ -111,3 +112,10 @@ def change_timeout(worker: Worker, seconds: int) -> Change:
     if worker.uses_rabbitmq:
         return Change(Scope.RABBITMQ, "consumer_timeout", seconds * 1_000)
     return Change(Scope.OPTION, "visibility_timeout", seconds)
+
+
+def find_chosen_timeout(worker: Worker) -> float:
+    """Return a timeout that was raised on purpose, perhaps for an ETA that no journal shows; 0 if there is none."""
+    timeout = worker.visibility_timeout or 0.0
+    ignored = worker.configuration.ignored_timeout if worker.configuration else None
+    return max(timeout if timeout > _DEFAULT_VISIBILITY else 0.0, ignored or 0.0)
