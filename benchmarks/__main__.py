@@ -56,9 +56,7 @@ QUICK_INTERVAL = 2.0
     type=click.IntRange(1),
     help="En su lugar, lleva la suite hasta N consultas y mide cuánto tarda «verify»; se une a --growth.",
 )
-@click.option(
-    "--generators", is_flag=True, help="En su lugar, mide el generador de carga junto a lo mínimo que permite aiohttp."
-)
+@click.option("--generators", is_flag=True, help="En su lugar, mide la CPU de «load» junto a la de Locust.")
 @click.option("--receptors", is_flag=True, help="En su lugar, mide uno, dos y cuatro receptores que tardan.")
 @click.option(
     "--targets",

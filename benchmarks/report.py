@@ -138,14 +138,16 @@ def queues_rows(watched: WatchedQueues) -> Rows:
 
 
 def generators_rows(driven: Sequence[Driven]) -> Rows:
-    """Tabulate each generator against each server: medians across rounds, and each round's requests/s."""
-    rows = [["Servidor", "Usuarios", "Generador", "Peticiones/s", "Por ronda", "CPU por 1000, ms", "No son 200"]]
-    for server, users, name in dict.fromkeys((result.server, result.users, result.generator) for result in driven):
-        same = [result for result in driven if (result.server, result.users, result.generator) == (server, users, name)]
-        rates = [result.per_second for result in same]
-        cost = 1000 * median(result.cpu_per_1000 for result in same)
-        figures = [_number(median(rates)), " · ".join(map(_number, rates)), _number(cost)]
-        rows.append([server, _number(users), name, *figures, str(sum(result.not_200 for result in same))])
+    """Tabulate each generator: medians across rounds, and its CPU over Locust's in each round."""
+    costs = {(load.users, load.generator, load.round): 1e6 * load.cpu / load.requests for load in driven}
+    rows = [["Usuarios", "Generador", "Peticiones/s", "CPU por petición, µs", "Respecto a Locust, por ronda"]]
+    for users, name in dict.fromkeys((load.users, load.generator) for load in driven):
+        loads = [load for load in driven if (load.users, load.generator) == (users, name)]
+        rate = median(load.requests / load.seconds for load in loads)
+        cost = median(costs[users, name, load.round] for load in loads)
+        ratios = [costs[users, name, load.round] / costs[users, "locust", load.round] for load in loads]
+        by_round = " · ".join(f"{ratio:.2f}" for ratio in ratios)
+        rows.append([_number(users), name, _number(rate), _number(cost), by_round])
     return rows
 
 

@@ -85,7 +85,7 @@ class Stand:
         port = free_port()
         persistence = ("--save", "", "--appendonly", "yes" if is_synced else "no", "--appendfsync", "always")
         self.spawn("broker", str(find_binary()), "--bind", "127.0.0.1", "--port", str(port), *persistence)
-        self.wait_for(lambda: _listens(port), "su broker", limit=10)
+        self.wait_for(lambda: is_listening(port), "su broker", limit=10)
         return f"redis://127.0.0.1:{port}/0"
 
     def processes(self) -> dict[str, int]:
@@ -125,7 +125,7 @@ def free_port() -> int:
     return next(port for port in random.sample(range(20_000, 32_000), 100) if is_port_free(port))
 
 
-def _listens(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 

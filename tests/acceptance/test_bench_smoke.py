@@ -4,7 +4,6 @@ import shutil
 import subprocess
 import sys
 from dataclasses import fields
-from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +12,6 @@ import pytest
 from benchmarks import instructions
 from benchmarks.contestants import CONTESTANTS
 from benchmarks.figures import COLUMNS, RATIOS, Figures
-from benchmarks.generators import SERVERS
 from comun.installation import ROOT
 from comun.messages import Route
 from experimento.exits import Exit
@@ -106,13 +104,15 @@ def test_the_long_scenarios_report_growth_start_and_verify(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_each_load_generator_is_measured_on_each_server(tmp_path: Path) -> None:
+def test_each_load_generator_is_measured_by_the_requests_that_nginx_logged(tmp_path: Path) -> None:
+    if shutil.which("nginx") is None:
+        missing("nginx is not installed: apt-get install nginx")
     done = bench("--quick", "--generators", "--beside", str(ROOT), "--connections", "10", "--output", str(tmp_path))
 
     driven = reported(done, tmp_path)["generators"]
-    assert [(one["server"], one["generator"]) for one in driven] == list(product(SERVERS, ("bare", "here", "beside")))
-    assert all(one["per_second"] > 0 and one["cpu_per_1000"] > 0 and one["not_200"] == 0 for one in driven)
-    assert "| suite | 10 | beside |" in (tmp_path / "latest.md").read_text()
+    assert [load["generator"] for load in driven] == ["load", "locust", "beside"]
+    assert all(load["requests"] == pytest.approx(12_500, rel=0.01) and load["cpu"] > 0 for load in driven)
+    assert "| 10 | beside |" in (tmp_path / "latest.md").read_text()
 
 
 def test_without_wrk_it_says_how_to_install_it(tmp_path: Path) -> None:
