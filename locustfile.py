@@ -189,7 +189,8 @@ def stop(environment: Environment, **__: Any) -> None:
     try:
         settings = Settings.load()
         evidence = make_evidence(load_suite_system(settings, environment.host), settings)
-        summary = conclude_run(folder, plan, evidence, make_console(), longest=get_settle_timeout(settings))
+        completed = records.read_records(folder)  # of every worker
+        summary = conclude_run(folder, plan, completed, evidence, make_console(), longest=get_settle_timeout(settings))
     except AccessDenied as exc:
         click.echo(str(exc), err=True)
         environment.process_exit_code = int(Exit.DENIED)

@@ -4,6 +4,7 @@ import asyncio
 import re
 import string
 from collections.abc import Callable, Container, Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from typing import NamedTuple
 from urllib.parse import quote, urlsplit
@@ -157,24 +158,18 @@ async def request(
     `time_left` takes the response so far, and returns the seconds to wait for more, or None for the whole body.
     A redirect loop returns its last redirect. Raises HttpError or ConfigurationError; the caller sets the timeout.
     """
-
-    def is_followed(response: aiohttp.ClientResponse) -> bool:
-        return response.status in REDIRECTS and response.status not in final and "Location" in response.headers
-
-    def limit_wait(response: aiohttp.ClientResponse, raw: bytearray) -> float | None:
-        if time_left is None or is_followed(response):
-            return 0
-        return time_left(_decode(response, bytes(raw), connection.limit, is_partial=True))
-
-    wait = limit_wait if time_left else None
+    wait = time_left and partial(_limit_wait, time_left, final, connection.limit)
     if url.raw_user is not None:
         headers = _drop_headers(headers, "authorization")  # the credentials in the URL take its place
     response, raw = await connection.exchange(method, url, headers, body, wait)
-    cookies = None  # they last for one chain of redirects: the requests of a load are independent of each other
+    if not _is_followed(response, final):
+        return _decode(response, raw, connection.limit, url, is_partial=connection.is_partial)
+
+    cookies = CookieJar()  # for one chain of redirects: the requests of a load are independent of each other
     first_url = url
     diverted = ""
     visited = {(method, url, "")}
-    while is_followed(response):
+    while _is_followed(response, final):
         target = _resolve_location(url, response.headers["Location"])
         is_own = _is_own_origin(first_url, target)
         if is_own:
@@ -192,7 +187,6 @@ async def request(
             method = "GET"
             body = None
             headers = _drop_headers(headers, "content-type", "content-length")
-        cookies = cookies or CookieJar()
         cookies.update(url, response.headers)
         cookie = cookies.format_header(target)
         if (method, target, cookie) in visited or len(visited) > MOST_REDIRECTS:
@@ -201,9 +195,24 @@ async def request(
         url = target
         next_headers = add_cookies(headers if is_own else foreign_headers or {}, cookie)
         response, raw = await connection.exchange(method, url, next_headers, body, wait)
-    return _decode(response, raw, connection.limit, is_partial=connection.is_partial)._replace(
-        diverted=diverted, url=url, is_redirected=len(visited) > 1
-    )
+    last_response = _decode(response, raw, connection.limit, url, is_partial=connection.is_partial)
+    return last_response._replace(diverted=diverted, is_redirected=len(visited) > 1)
+
+
+def _is_followed(response: aiohttp.ClientResponse, final: Container[int]) -> bool:
+    return response.status in REDIRECTS and response.status not in final and "Location" in response.headers
+
+
+def _limit_wait(
+    time_left: Callable[[Response], float | None],
+    final: Container[int],
+    limit: int,
+    response: aiohttp.ClientResponse,
+    raw: bytearray,
+) -> float | None:
+    if _is_followed(response, final):
+        return 0
+    return time_left(_decode(response, bytes(raw), limit, None, is_partial=True))
 
 
 def _resolve_location(url: URL, location: str) -> URL:
@@ -242,7 +251,7 @@ def _drop_headers(headers: Mapping[str, str], *names: str) -> dict[str, str]:
     return {name: value for name, value in headers.items() if name.lower() not in names}
 
 
-def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_partial: bool) -> Response:
+def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, url: URL | None, *, is_partial: bool) -> Response:
     headers = response.headers
     body = raw
     unread = ""
@@ -259,4 +268,4 @@ def _decode(response: aiohttp.ClientResponse, raw: bytes, limit: int, *, is_part
     if len(raw) > limit or len(body) > BODY_LIMIT:
         unread = _("no lee más de {n} MiB de una respuesta", n=format(limit / 2**20, "g"))
     body = to_utf8(body, headers.get("Content-Type", ""), is_partial=is_partial or bool(unread))
-    return Response(response.status, headers, body, unread)
+    return Response(response.status, headers, body, unread, url=url)

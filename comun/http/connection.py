@@ -155,7 +155,8 @@ class Connection:
             await self.close()
         self._is_reuse_forced = self._must_reuse
         self._must_reuse = False
-        await self._drop_if_stale()
+        if self._session and time.monotonic() - self._last_response_at > keep_alive.SHORTEST:
+            await self._drop_if_stale()
         self._connecting_since = time.perf_counter()
         self._session = self._session or self._open_session()
         self._is_reused = False
@@ -191,6 +192,10 @@ class Connection:
             await session.close()
 
     async def _read_body(self, response: aiohttp.ClientResponse, time_left: TimeLeft | None) -> bytes:
+        content = response.content
+        is_short = content.total_bytes <= min(SHORT_BODY, self.limit)
+        if content.is_eof() and is_short and self._discard_after is None:  # it came whole, with its headers
+            return content.read_nowait()
         body = bytearray()
         try:
             await self._follow_body(response, body, time_left)
@@ -254,8 +259,6 @@ class Connection:
 
     async def _drop_if_stale(self) -> None:
         idle = time.monotonic() - self._last_response_at
-        if self._session is None or idle <= keep_alive.SHORTEST:
-            return
         for _turn in range(2):  # a busy event loop has yet to read the server's FIN
             await asyncio.sleep(0)
         if self._transport is not None and not self._transport.is_closing():

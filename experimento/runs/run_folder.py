@@ -3,6 +3,8 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, get_args
 
@@ -26,7 +28,7 @@ FINDINGS: tuple[FindingKind, ...] = get_args(FindingKind)  # disagreements betwe
 _SAMPLES = 20  # maximum number of repeated ids to list
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Run:
     """One run: its requests, the trails of their checks and the result of reconciling them."""
 
@@ -80,12 +82,13 @@ class Run:
             trimmed.append((start, until))
         return trimmed
 
-    @property
+    @cached_property
     def counted(self) -> list[Record]:
         """The requests outside maintenance windows, ordered by intended time."""
-        rows = sorted(self.records, key=lambda record: record.intended)
-        windows = self.windows
-        return [row for row in rows if not any(start <= row.intended < end for start, end in windows)]
+        rows = sorted(self.records, key=attrgetter("intended"))
+        for start, end in self.windows:
+            rows = [row for row in rows if not start <= row.intended < end]
+        return rows
 
     @property
     def reconciled(self) -> bool:

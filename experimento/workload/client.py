@@ -94,6 +94,7 @@ class StallMeter:
 
 
 LATE = 50_000  # a request is late if it starts more than this many microseconds after schedule
+_NO_TURN = Turn()
 _ERRORS = (HttpError, OSError, ValueError)  # ValueError: an undecodable response
 
 
@@ -203,28 +204,27 @@ class LoadClient:
         for transport in self._transports:
             await transport.close()
 
-    async def attempt(self, intended: int, now: Callable[[], int], is_stopped: Callable[[], bool]) -> Record | None:
-        """Send the request scheduled for `intended` (microseconds). Failures are recorded, not raised.
-
-        Return None without sending if the load was stopped while waiting for a free connection. Raises SetupFailed if
-        the first login is refused, and ConfigurationError if `[put] prepare` fails.
-        """
-        if not self._system.tables.put.prepare:
-            return await self.send(intended, now, is_stopped)
-        began = now()
-        values = await asyncio.to_thread(lambda: {} if is_stopped() else prepare_request(self._system))
-        intended += now() - began  # that time is not the system's latency
-        return await self.send(intended, now, is_stopped, values.get("id", ""), values)
-
-    async def send(
+    async def attempt(
         self,
         intended: int,
         now: Callable[[], int],
         is_stopped: Callable[[], bool],
+        user: int | None = None,
+        *,
         unique_id: str = "",
         values: Mapping[str, str] = {},
     ) -> Record | None:
-        """Like `attempt`, for a request that is already prepared."""
+        """Send the request scheduled for `intended` (microseconds). Failures are recorded, not raised.
+
+        A request with `values` is already prepared. Return None without sending if the load was stopped while waiting
+        for a free connection. Raises SetupFailed if the first login is refused, and ConfigurationError if
+        `[put] prepare` fails.
+        """
+        if self._system.tables.put.prepare and not values:
+            began = now()
+            values = await asyncio.to_thread(lambda: {} if is_stopped() else prepare_request(self._system))
+            unique_id = values.get("id", "")
+            intended += now() - began  # that time is not the system's latency
         transport = await self._idle_transports.get()
         if self._needs_id and not unique_id:
             unique_id = uuid.uuid4().hex  # 32 hex digits, like a `traceparent` trace id
@@ -238,9 +238,9 @@ class LoadClient:
 
         generated_id = unique_id if self._makes_id else ""
         if isinstance(exchange.result, Answer):
-            record = await self._record_answer(exchange, exchange.result, generated_id, position)
+            record = await self._record_answer(exchange, exchange.result, generated_id, position, user)
         else:
-            record = self._record_error(exchange, exchange.result, generated_id)
+            record = self._record_error(exchange, exchange.result, generated_id, user)
         if exchange.excused or exchange.is_replacement:
             record = record._replace(excused=exchange.excused, new_connection=exchange.is_replacement)
         if record.outcome is RequestOutcome.ACCEPTED:
@@ -268,7 +268,7 @@ class LoadClient:
             if await http.connection.prepare_reuse():
                 paused = now() - began
         sent = now()
-        turn = turnover.begin(http.connection, intended, sent) if http and turnover else Turn()
+        turn = turnover.begin(http.connection, intended, sent) if http and turnover else _NO_TURN
         stalled_before = self._stalls.total()
         result: Answer | Exception
         try:
@@ -291,14 +291,16 @@ class LoadClient:
         times = intended, sent, done, stalled
         return _Exchange(result, *times, http.reached, http.latest, excused, turn.is_replacement, number)
 
-    def _record_error(self, exchange: _Exchange, exc: Exception, generated_id: str) -> Record:
+    def _record_error(self, exchange: _Exchange, exc: Exception, generated_id: str, user: int | None) -> Record:
         error = _attribute_to_stall(exc, exchange.stalled, self._timeout)
         outcome, reason = classify_error(error, self._timeout, reached=exchange.reached)
         sent = exchange.sent if exchange.reached else None
         record = Record(generated_id or None, exchange.intended, sent, exchange.done, outcome, None, reason)
-        return record._replace(client_limit=_is_client_limit(error))
+        return record._replace(user=user, client_limit=_is_client_limit(error))
 
-    async def _record_answer(self, exchange: _Exchange, answer: Answer, generated_id: str, position: int) -> Record:
+    async def _record_answer(
+        self, exchange: _Exchange, answer: Answer, generated_id: str, position: int, user: int | None
+    ) -> Record:
         """`position` is that of the publications when the request was sent."""
         http = exchange.http
         if self._publications and not http.is_signed_out and not self._is_refused(answer):
@@ -311,7 +313,7 @@ class LoadClient:
         lag = exchange.sent - exchange.intended + round((exchange.stalled + http.renewal) * 1e6)
         lag = lag if lag > LATE else 0
         times = exchange.intended, exchange.sent, exchange.done
-        record = Record(request_id, *times, outcome, answer.code, why, client_limit=limited, lag=lag)
+        record = Record(request_id, *times, outcome, answer.code, why, user, client_limit=limited, lag=lag)
         if self._value_reader:
             record = self._value_reader.add_value(record, answer)
         if outcome is not RequestOutcome.ACCEPTED:
@@ -355,9 +357,9 @@ def fetch_one_answer(
 
     async def ask() -> tuple[Record | None, Answer]:
         async with LoadClient(system, timeout=timeout or system.timeout, lines=make_fifo_pool(), count=1) as client:
-            if values:
-                return await client.send(clock.now(), clock.now, lambda: False, request_id, values), client.latest
-            return await client.attempt(clock.now(), clock.now, lambda: False), client.latest
+            unique_id = request_id if values else ""
+            record = await client.attempt(clock.now(), clock.now, lambda: False, unique_id=unique_id, values=values)
+            return record, client.latest
 
     clock = Clock()
     return cast("tuple[Record, Answer]", asyncio.run(ask()))

@@ -26,8 +26,8 @@ class LiveStats:
         for record in records:
             self.made += 1
             self.accepted += record.outcome is RequestOutcome.ACCEPTED
-            if record.latency is not None:
-                self._latencies.append(record.latency)
+            if (latency := record.latency) is not None:
+                self._latencies.append(latency)
         self._samples.append((now, self.made))
         while len(self._samples) > 2 and self._samples[1][0] < now - _WINDOW:
             self._samples.popleft()

@@ -244,7 +244,7 @@ class LoadGenerator:
         revisions = self._client.refusal_log.list_revisions()
         if not revisions:
             return None
-        return [revisions.get(record._replace(user=None), record)._replace(user=record.user) for record in collected]
+        return [revisions.get(record, record) for record in collected]
 
     def _drain(self, thread: threading.Thread, tally: DelayCounter, collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""
@@ -344,8 +344,8 @@ class LoadGenerator:
 
     async def _attempt(self, intended: int, user: int | None = None) -> None:
         self.first = self.first or intended
-        if record := await self._client.attempt(intended, self._clock.now, self._stop.is_set):
-            self._done.append(record if user is None else record._replace(user=user))
+        if record := await self._client.attempt(intended, self._clock.now, self._stop.is_set, user):
+            self._done.append(record)
             if self.on_record:
                 self.on_record(record)
         else:
@@ -362,8 +362,9 @@ class DelayCounter:
     def add(self, records: Iterable[Record]) -> None:
         for record in records:
             self._total += 1
-            self._late += record.lateness > LATE
-            self._worst = max(self._worst, record.lateness)
+            lateness = record.lateness
+            self._late += lateness > LATE
+            self._worst = max(self._worst, lateness)
             if record.client_limit:
                 self._unjudged[record.reason or ""] += 1
 

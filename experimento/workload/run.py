@@ -2,10 +2,11 @@
 
 import signal
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import asdict, dataclass
 from datetime import datetime
+from operator import attrgetter
 from pathlib import Path
 from statistics import median_low
 from typing import Any
@@ -32,7 +33,7 @@ from experimento.reports.judge_folder import get_default_requirements, judge_fol
 from experimento.reports.run_report import print_report
 from experimento.runs import detection, events, records
 from experimento.runs.edits import warn_of_edits_during_load
-from experimento.runs.records import ConnectionMode, RequestOutcome
+from experimento.runs.records import ConnectionMode, Record, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.metrics import MetricKind
@@ -135,12 +136,13 @@ class PreparedRun:
         if system_files:
             plan["system_files"] = leave_out_written(system_files, digest_files(order.system, self._settings))
             plan["warnings"] += warn_of_edits_during_load(plan["system_files"])
-        requirements = order.requirements
         if stop_file is not None:
             stop_file.unlink(missing_ok=True)
             plan |= _measure_length(order.model, result)
         longest = get_settle_timeout(self._settings) if order.settle is None else order.settle
-        summary = conclude_run(folder, plan, evidence, self._console, longest=longest, requirements=requirements)
+        summary = conclude_run(
+            folder, plan, result.records, evidence, self._console, longest=longest, requirements=order.requirements
+        )
         return FinishedRun(folder, result, summary)
 
 
@@ -152,21 +154,22 @@ def get_settle_timeout(settings: Settings) -> float:
 def conclude_run(
     folder: Path,
     plan: dict[str, Any],
+    completed: Iterable[Record],
     evidence: EvidenceSource,
     console: Console,
     *,
     longest: float,
     requirements: Sequence[Requirement] = (),
 ) -> Summary:
-    """Reconcile the folder's records with the system's evidence, write the results and return the summary.
+    """Reconcile the `completed` requests with the system's evidence, write the results and return the summary.
 
-    Waits at most `longest` seconds for in-flight requests. The records may come from any load generator. Raises
-    AccessDenied.
+    Waits at most `longest` seconds for in-flight requests. Any load generator may have written those records to
+    the folder. Raises AccessDenied.
     """
     plan |= evidence.told()
     # If the process dies while it gathers the evidence, `report` must not judge the client's view alone.
     records.write_document(folder / records.PLAN, {**plan, "evidence": True})
-    run_records = records.read_records(folder)
+    run_records = sorted(completed, key=attrgetter("intended"))
     plan["recorded"] = len(run_records)
     records.check_allowed(run_records)
     accepted = [record.id for record in run_records if record.outcome is RequestOutcome.ACCEPTED]

@@ -40,9 +40,10 @@ def read_answer(
     The outcome is UNKNOWN when a client-side limit prevents a decision. `hide` masks secrets in quoted text.
     """
     code = answer.code
-    document = parse_json(answer.body)
-    request_id = made or _extract_id(asked.id, answer, document) or None
     is_accepted = is_accepting(code, asked)
+    needs_document = asked.where or not made or not is_accepted
+    document = parse_json(answer.body) if needs_document else None
+    request_id = made or _extract_id(asked.id, answer, document) or None
     if is_accepted and (doubt := _find_doubt(answer, asked, request_id)):
         return RequestOutcome.UNKNOWN, request_id, describe_client_limit(doubt)
     if is_accepted and (mismatch := _describe_mismatch(answer, asked, document, hide)):
@@ -74,7 +75,7 @@ def describe_client_limit(why: object) -> str:
 
 def _describe_mismatch(answer: Answer, table: Request, document: Any, hide: Callable[[str], str]) -> str:
     """Return how a response differs from `where`, `redirect` and `text`, or ""."""
-    if mismatch := find_mismatch(table.where, document):
+    if table.where and (mismatch := find_mismatch(table.where, document)):
         values = None if mismatch.actual is MISSING else mismatch.actual, mismatch.expected
         actual, expected = (clean(hide(json.dumps(value, ensure_ascii=False)), _VALUE_KEPT) for value in values)
         return _("respuesta incorrecta: {pointer} es {actual} y se esperaba {expected}",

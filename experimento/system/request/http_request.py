@@ -50,16 +50,22 @@ class RequestTemplate:
             for name, upload in [*uploads, *((part.name, part) for part in table.parts)]
         ]
         self._text = table.body if isinstance(table.body, str) else json.dumps(table.body, default=str)
-        # The HTTP client would label even a missing body.
+        # The HTTP client would label even a missing body, except that of a GET.
         has_body = self._text or table.body_file or table.form or table.is_multipart
-        self.omitted_headers = (*table.omit_headers, *(() if has_body else ("Content-Type",)))
+        gets_false_label = not has_body and table.method != "GET"
+        self.omitted_headers = (*table.omit_headers, *(("Content-Type",) if gets_false_label else ()))
         self._headers = self._merge_headers()
         content_type = get_header(self._headers, "content-type").lower()
         is_json = "json" in content_type or is_json_text(self._text)
         self._escape = _escape_for_json if is_json else quote_plus if FORM in content_type else str
+        texts = [table.url, self._text, *self._headers.values()]
+        is_constant = not (table.form or table.is_multipart or any(map(_TO_FILL.search, texts)))
+        self._constant = BuiltRequest(table.url, self._headers, self._build_body({})) if is_constant else None
 
     def build(self, values: Mapping[str, str]) -> BuiltRequest:
         """Return the request with these values for its placeholders, without cookies. Varied fields are new."""
+        if self._constant:
+            return self._constant
         if not self.variation.shapes.keys() <= values.keys():  # `init` draws them itself, to show them
             values = {**values, **self.variation.draw()}
         headers = {name: fill_placeholders(value, values) for name, value in self._headers.items()}

@@ -104,6 +104,8 @@ class Credentials:
         """Return a request with the captured values and the cookies."""
         values = {**self.values, **prepared, "id": request_id}
         built = template.build(values)
+        if not (template.table.cookies or self.jar):
+            return built
         configured_cookies = {name: fill_placeholders(value, values) for name, value in template.table.cookies.items()}
         return built._replace(headers=self.with_cookies(built.headers, built.url, configured_cookies))
 

@@ -126,10 +126,15 @@ class HttpTransport:
         old_credentials = self._refusal_log.take_old_credentials(credentials)
         response = await self._try_old(old_credentials, request_id, values) if old_credentials else None
         if response is None:
-            response = await self._send_and_renew(request_id, values)
+            started = time.perf_counter()
+            credentials = self._session.credentials or credentials  # a login may have ended during that try
+            response = await self._send(credentials, request_id, values)
+            if self._may_repeat(response):
+                response = await self._renew_and_repeat(response, credentials, started, request_id, values)
         self.latest.is_redirected = response.is_redirected
-        status, headers, body, unread, diverted = response[:5]
-        return Answer(status, body, headers, unread, mask(diverted), self.connection.is_partial)
+        diverted = response.diverted and mask(response.diverted)
+        is_partial = self.connection.is_partial
+        return Answer(response.status, response.body, response.headers, response.unread, diverted, is_partial)
 
     async def close(self) -> None:
         await self.connection.close()
@@ -146,14 +151,11 @@ class HttpTransport:
         self.latest.wasted = time.perf_counter() - started - self.connection.handshake
         return None
 
-    async def _send_and_renew(self, request_id: str, values: Mapping[str, str]) -> Response:
+    async def _renew_and_repeat(
+        self, response: Response, credentials: Credentials, started: float, request_id: str, values: Mapping[str, str]
+    ) -> Response:
+        """Return the final response of a request that was sent at `started`, and whose credentials were refused."""
         session = self._session
-        started = time.perf_counter()
-        credentials = session.credentials or await session.renew(None)
-        response = await self._send(credentials, request_id, values)
-        if not self._may_repeat(response):
-            return response
-
         # A login that revives the same key would hide whether it had expired, so first ask again without one.
         repeated = None
         for _repeat in range(self._refusal_log.count_repeats_before_login()):
@@ -204,8 +206,8 @@ class HttpTransport:
         if attempt.is_signed_out:
             code = int(response.diverted.partition(" ")[0]) if response.diverted else response.status
             attempt.refusals.append(make_refusal(credentials, code))
-        if self._may_repeat(response):
-            self._refusal_log.add_suspect(attempt.refusals[-1])
+            if self._may_repeat(response):
+                self._refusal_log.add_suspect(attempt.refusals[-1])
         return response
 
     def _is_denied(self, response: Response) -> bool:

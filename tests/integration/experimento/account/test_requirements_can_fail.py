@@ -89,6 +89,7 @@ class Application:
         return conclude_run(
             self.folder / "run",
             {**plan, "warnings": [], "requirements": list(texts)},
+            self.records,
             ApplicationEvidence(read_system(file, {}.get), Settings(var_dir=self.folder)),
             Console(quiet=True),
             longest=0,

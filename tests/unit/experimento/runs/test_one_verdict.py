@@ -18,6 +18,7 @@ from experimento.cli import compare
 from experimento.cli import report as cli_report
 from experimento.exits import Exit
 from experimento.judgement.summary import summarize
+from experimento.runs.records import read_records
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import LedgerUnreadable, Trail
 from experimento.stats.requirements import parse_requirement
@@ -190,7 +191,7 @@ def test_evidence_that_cannot_be_read_does_not_leave_the_client_to_decide(
 ) -> None:
     folder = write_run(replace(make_run(1000), reconciliation=None, trails={}), tmp_path / "run")
     plan = {"started": START, "interrupted": False, "warnings": []}
-    summary = conclude_run(folder, plan, Unreadable(error), Console(quiet=True), longest=0)
+    summary = conclude_run(folder, plan, read_records(folder), Unreadable(error), Console(quiet=True), longest=0)
     code, text = report(folder, "text")
     assert summary["exit"] == code == expected
     assert "the cause" in text
