@@ -149,6 +149,8 @@ def render_diagnoses() -> str:
     causes: dict[Row, list[str]] = {}
     for diagnosis in Diagnosis:
         advice = (diagnosis.remedy.text, diagnosis.remedy.price)
+        if "celery_proof/docs/" in diagnosis.remedy.text:  # that guide has the remedy and its price
+            advice = (translate("code_remedy"), "")
         causes.setdefault(advice, []).append(f"`{diagnosis.value}`: {diagnosis.title}")
     return render_table("diagnoses", (("; ".join(names), *advice) for advice, names in causes.items()))
 

@@ -157,6 +157,8 @@ def compare_as_suggested(page: Page, second_run: Output, options: str = " --chan
         ("^(Antes: no cumple|Before: not met)", None)
     )
     output.shown = output.shown.replace(suggestion[2], "runs/AFTER")
+    # The first two recipes, which have no fault, already show the closing lines.
+    output.shown = re.sub(r"(?ms)^\S+ · (La prueba fue la misma|The test was the same).*", "…", output.shown)
     html = page.project.read(f"{suggestion[2]}/compare.html")
     assert "<svg" in html
     return html

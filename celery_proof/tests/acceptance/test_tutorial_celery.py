@@ -66,7 +66,6 @@ def test_the_engineer_reaches_a_passing_proof_that_also_passes_in_ci(page: Page,
     assert losses.has(r"✕ 1\. [^`]+`store\.charge`.*✕ 2\. [^`]+`store\.ship`")
     assert losses.has("(Reinicios|Restarts): 1"), losses.text
     assert not losses.has("Reiniciando|Restarting")
-    page.copy(losses, "diagnose").keep(HIGH_LINES, SUMMARY)
     accepted = page.run(" accept ").keep(("^(Aceptado ahora|Accepted now)", r"mails\.txt"), "^(Se añadió|Added) ")
     assert accepted.has("store.ship")
     fix_the_charge(page)
