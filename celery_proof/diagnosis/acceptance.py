@@ -33,7 +33,7 @@ from experimento.account.outcomes import Outcome
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import to_document
 from experimento.causes.model import Fact
-from experimento.system.file.schema import ANY_CRASH
+from experimento.system.file.accept_table import ANY_CRASH
 
 Offer = Acceptance  # a table that would accept a finding, once it has a reason
 _IDENTIFYING_VALUES = ("name", "setting", "queue")  # of a risk's fact; the others may differ from run to run

@@ -15,6 +15,7 @@ from celery_proof.diagnosis.report.patch_text import WEAK_BASELINES
 from celery_proof.diagnosis.report.risk_text import format_task_names
 from celery_proof.diagnosis.risk_rating import rate_after_proof
 from celery_proof.diagnosis.unmatched import check_column_names, check_effect_names
+from celery_proof.proof.compare.flaws import list_calls_with_fixed_key, list_failing_calls, list_hanging_calls
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.harm import Harm, HarmKind
 from celery_proof.proof.model.points import BASELINE, name_effect
@@ -42,7 +43,7 @@ def add_usual_effects(
         assumptions=list_assumptions(usual),
         unmatched=(*report.unmatched, *check_column_names(usual)),
         bookkeeping=tuple(usual.bookkeeping),
-        hanging_calls=tuple(usual.list_hanging_calls()) if has_errors else (),
+        hanging_calls=tuple(list_hanging_calls(usual)) if has_errors else (),
         equal_calls=tuple(usual.list_equal_calls()),
     )
     return add_frames(described, usual)
@@ -86,7 +87,7 @@ def _note_weak_baselines(report: DiagnosisReport, usual: UsualRequest) -> Diagno
     notes = [note for note in report.notes if note.code not in WEAK_BASELINES]  # a replay has the old ones
     unexamined = [fact for fact in report.unexamined if fact.code not in WEAK_BASELINES]
     facts = []
-    for code, calls in (("failing_call", usual.list_failing_calls()), ("fixed_key", usual.list_calls_with_fixed_key())):
+    for code, calls in (("failing_call", list_failing_calls(usual)), ("fixed_key", list_calls_with_fixed_key(usual))):
         facts += [Fact.of(code, effect=name_effect(call.kind, call.target), where=call.where) for call in calls]
     if usual.lacks_work:
         notes.append(Fact.of("no_work", tasks=format_task_names(list(usual.runs))))

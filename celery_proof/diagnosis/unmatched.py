@@ -14,7 +14,7 @@ from comun.i18n.language import N_
 from experimento.account.outcomes import Outcome
 from experimento.causes.model import Fact
 from experimento.journal.effects import EffectTail
-from experimento.system.file.schema import ANY_CRASH
+from experimento.system.file.accept_table import ANY_CRASH
 from experimento.system.reading import System
 
 SENTENCES = {

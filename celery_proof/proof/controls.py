@@ -13,8 +13,9 @@ from celery_proof.proof.judge.verdict import judge_trial
 from celery_proof.proof.model.evidence import Evidence, Observation
 from celery_proof.proof.model.points import Deviation
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
+from celery_proof.proof.observe.baselines import judge_baseline
 from celery_proof.proof.observe.damage import DamagedRequest, find_work_state
-from celery_proof.proof.observe.follower import Follower, judge_baseline
+from celery_proof.proof.observe.follower import Follower
 from celery_proof.proof.observe.probe import Probe
 from celery_proof.proof.results import ProofResults
 from celery_proof.proof.wording import format_outcome, format_point

@@ -8,9 +8,10 @@ from typing import NamedTuple
 
 from celery_accounting.effects.record import OWN_VALUE, QUERIED, QUERY_PREFIX, Action, Effect, EffectKind, Operation
 from celery_accounting.event import Kind
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.claims import Claims, name_stores
 from celery_proof.proof.compare.publications import Publications
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.evidence import Observation
 from celery_proof.proof.model.names import Guess
 from celery_proof.proof.model.points import NextEffect

@@ -8,8 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from experimento.judgement.judging import is_closed_model
-from experimento.judgement.measures import Measures
+from experimento.judgement.measures import Measures, is_closed_model
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Floats

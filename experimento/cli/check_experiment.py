@@ -36,8 +36,8 @@ from experimento.reports.value_counts import NO_VALUE_TITLES
 from experimento.runs.records import NoValue, Record, RequestOutcome
 from experimento.supervision import windows
 from experimento.system import suite
+from experimento.system.file.fault_tables import Process
 from experimento.system.file.scaffold import suggest_where
-from experimento.system.file.schema import Process
 from experimento.system.reading import System, read_system
 from experimento.system.request.answers import Answer
 from experimento.system.request.counted_value import names_credential

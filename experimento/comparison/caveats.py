@@ -13,6 +13,7 @@ from experimento.comparison.two_runs import Change, Figure
 from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.detection import explain_early_end
+from experimento.judgement.explanation import explain_added_answers, explain_possible_rise
 from experimento.judgement.fault_signs import explain_unseen
 from experimento.judgement.interventions import explain_replaced_receptors
 from experimento.judgement.unmeasured import get_measured_count
@@ -105,8 +106,8 @@ def _list_doubts(judged: JudgedRun) -> list[str]:
         is_narrow_miss = any(item["verdict"] == Verdict.NOT_MET for item in summary["requirements"])
         doubts.append(_(_NARROW_MISS if is_narrow_miss else _UNSEEN_RECOVERY))
     if shares := summary.get("masked", {}).get("unavailable"):  # its bound on a rise is for the run's own report
-        in_full = wording.explain_possible_rise(shares)
-        doubts = [doubt.replace(in_full, wording.explain_added_answers(shares)) for doubt in doubts]
+        in_full = explain_possible_rise(shares)
+        doubts = [doubt.replace(in_full, explain_added_answers(shares)) for doubt in doubts]
     doubts += [explain_early_end(judged.run.detection) if judged.run.detection else "", *summary.get("problems", ())]
     return [*doubts, *(warning for warning in summary["run"]["warnings"] if warning not in _list_problems(judged))]
 
@@ -134,7 +135,7 @@ def _list_possible_rises(judged: JudgedRun) -> list[str]:
     verdicts = [result["verdict"] for result in judged.summary["requirements"] if result["subject"] == Metric.MASKED]
     if not (shares and Verdict.MET in verdicts):
         return []
-    observed = wording.explain_added_answers(shares)
+    observed = explain_added_answers(shares)
     if not shares["most_added"]:
         return [observed]
     highest = percent(min(1.0, shares["usual"] + shares["most_added"]), 0)

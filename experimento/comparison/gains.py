@@ -18,8 +18,8 @@ from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import Change
 from experimento.exits import Exit
 from experimento.judgement.detection import Detection, read_detection
-from experimento.judgement.judging import flag_within_limit
 from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
+from experimento.judgement.measures import flag_within_limit
 from experimento.judgement.time_without_service import measure_outages
 from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings

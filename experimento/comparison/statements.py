@@ -11,7 +11,7 @@ from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.detection import read_detection
-from experimento.judgement.judging import flag_within_limit
+from experimento.judgement.measures import flag_within_limit
 from experimento.reports.detection import (
     describe_detections,
     describe_logged_fault,

@@ -8,7 +8,7 @@ An experiment takes its system's lock in its first step, and keeps it until its 
 
 # ruff: noqa: E402 - under `chaos run` this is the entry point: it chooses the language before the other imports
 
-from comun.config.settings import Settings, get_user_environment, isolate_environment
+from comun.config.settings import get_user_environment, isolate_environment
 from comun.i18n import language
 from experimento.faults.verdict_text import list_figure_lines
 
@@ -24,17 +24,14 @@ from pathlib import Path
 from typing import Any
 
 import click
-import requests
 from chaoslib.exceptions import InterruptExecution
 
-from comun import files, store
+from comun import files
 from comun.clock import Clock
 from comun.config.durations import spoken
-from comun.errors import StoreUnavailable, SuiteError
+from comun.errors import SuiteError
 from comun.i18n.language import _
-from comun.ids import get_key
-from comun.messages import QUEUES, Role
-from comun.store.outbox import Outbox
+from comun.messages import Role
 from experimento.exits import Exit
 from experimento.faults import detection, own_faults, unloaded_run
 from experimento.faults import report as table
@@ -46,18 +43,15 @@ from experimento.faults.injections import INJECTIONS, QUIET, has_records, releas
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
 from experimento.faults.sign_watch import SignWatch
+from experimento.faults.steady_state import is_suite_steady, is_system_steady
 from experimento.faults.support import require_supported
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
-from experimento.processes.find import is_table_running
 from experimento.processes.waiting import wait_until
 from experimento.runs import run_folder
 from experimento.runs.events import EventKind
-from experimento.runs.records import RECORDS, RequestOutcome
+from experimento.runs.records import RECORDS
 from experimento.supervision import fault_events, fault_history, rollback
-from experimento.supervision.running import Running
-from experimento.system.reading import System
-from experimento.workload.client import send_one_request
 from experimento.workload.reachability import check_reachable
 
 Configuration = Mapping[str, Any] | None  # None: the caller is not Chaos Toolkit
@@ -92,10 +86,10 @@ def steady(configuration: Configuration = None, judge: bool = True, fault: str =
         if scope.system and scope.system.tables.own_faults:
             check_reachable(scope.system, scope.system.timeout)
     if scope.system:
-        state.steady = wait_until(partial(_is_up, scope.system), QUIET)
+        state.steady = wait_until(partial(is_system_steady, scope.system), QUIET)
     else:
         suite = get_running_suite(scope.settings)
-        state.steady = wait_until(lambda: _is_steady(suite, scope.settings), QUIET)
+        state.steady = wait_until(lambda: is_suite_steady(suite, scope.settings), QUIET)
     if configuration is not None and not state.steady and not state.has_begun:
         if scope.system:
             raise SuiteError(
@@ -504,32 +498,3 @@ def _wait_for_process(scope: FaultScope, fault: Fault, state: ExperimentState) -
             return None
         time.sleep(0.05)
     return Clock().now()
-
-
-def _is_up(system: System) -> bool:
-    """Return whether the system's processes are running and, if its file has a request, it accepts one."""
-    if not all(is_table_running(system, process) for process in system.tables.process):
-        return False
-    if not system.has_load or system.tables.own_faults:  # a request may draw such a fault, and raise an alarm
-        return True
-    return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
-
-
-def _is_steady(suite: Running, settings: Settings) -> bool:
-    current = get_running_suite(settings)
-    if any(process.state != "ready" for process in current.processes.values()):
-        return False
-    try:
-        answered = requests.get(f"{suite.url}/status?wait=2", headers=_build_auth_headers(settings), timeout=5).ok
-        with store.translate_errors():
-            client = store.connect(suite.store)
-            in_flight = [check_id for check_id in Outbox(client).all_ids() if not get_key(check_id)]
-            # Named targets are checked all the time, so with them the queues may never be empty.
-            is_drained = "TARGETS" in suite.receptor or not any(client.llen(queue) for queue in QUEUES)
-            return answered and not in_flight and is_drained
-    except requests.RequestException, StoreUnavailable:
-        return False
-
-
-def _build_auth_headers(settings: Settings) -> dict[str, str]:
-    return {"Authorization": f"Bearer {settings.monitor_token}"} if settings.monitor_token else {}

@@ -25,7 +25,7 @@ from experimento.processes.waiting import wait_until
 from experimento.runs import detection
 from experimento.runs.detection import Sign, SignCode
 from experimento.supervision.protection import list_own_pids
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import System
 
 _AT_ONCE = 0.25  # seconds after `inject` has returned, for a signal to take effect

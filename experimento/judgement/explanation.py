@@ -4,16 +4,14 @@ from math import ceil
 from typing import NamedTuple
 
 from comun.config.durations import spoken
-from comun.i18n.figures import count
-from comun.i18n.language import _, ngettext
+from comun.i18n.figures import count, decimal, percent
+from comun.i18n.language import N_, _, ngettext
+from comun.messages import Status
 from experimento.judgement.models import RequirementResult as Item
+from experimento.judgement.models import UnavailableAnswers
 from experimento.judgement.requirements import make_result
-from experimento.judgement.wording import (
-    describe_interval,
-    explain_plain_failure,
-    explain_small_sample,
-    explain_wide_miss,
-)
+from experimento.judgement.wording import describe_interval, explain_small_sample, format_latency
+from experimento.runs.models import RunPlan
 from experimento.stats.metrics import MetricKind
 from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import (
@@ -142,4 +140,62 @@ def _advise_against_outages(needed: int, outage: int, assumption: OutageAssumpti
     return _(
         "si pueden fallar {outage} peticiones seguidas, decidir pide al menos {n} peticiones, {time} a este ritmo",
         **values,
+    )
+
+
+def explain_renewals(plan: RunPlan) -> str:
+    """Say that some latencies include a new login; "" if the session never expired."""
+    generator = plan.get("generator") or {}
+    renewed = generator.get("renewed")
+    if not renewed:
+        return ""
+    return ngettext(
+        "la latencia de {n} petición incluye renovar la sesión de [[setup]], que tardó {time}",
+        "la latencia de {n} peticiones incluye renovar la sesión de [[setup]], que tardó hasta {time}",
+        renewed,
+        n=count(renewed),
+        time=format_latency(generator.get("longest_renewal", 0)),
+    )
+
+
+def explain_added_answers(unavailable: UnavailableAnswers) -> str:
+    """Give the share of `No disponible` during the faults beside the usual one."""
+    during = {"status": _(Status.UNAVAILABLE.text), "during": percent(unavailable["during"])}
+    if "aftermath" in unavailable:
+        sentence = N_("durante el fallo y las {n} respuestas siguientes, el {during} fue «{status}»")
+        observed = _(sentence, n=count(unavailable["aftermath"]), **during)
+    else:
+        observed = _("durante el fallo, el {during} de las respuestas fue «{status}»", **during)
+    usual = percent(unavailable["usual"])
+    if unavailable.get("is_usual_known"):
+        return _("{observed}, frente al {usual} que da el receptor simulado", observed=observed, usual=usual)
+    return _("{observed}, frente al {usual} antes del fallo", observed=observed, usual=usual)
+
+
+def explain_possible_rise(unavailable: UnavailableAnswers) -> str:
+    """Give both shares of `No disponible`, and the largest rise that they leave possible."""
+    shares = explain_added_answers(unavailable)
+    if not unavailable["most_added"]:
+        return shares
+    points = decimal(ceil(1_000 * unavailable["most_added"]) / 10, 1)
+    return _(
+        "{shares}; con estas peticiones, aún cabe una subida de hasta {points} puntos", shares=shares, points=points
+    )
+
+
+def explain_plain_failure(spent: float) -> str:
+    """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
+    return _(
+        "se gastó {n} veces el margen que permite el requisito, demasiado para ser mala suerte",
+        n=count(int(spent)),
+    )
+
+
+def explain_wide_miss(target: float) -> str:
+    """Explain a "not met" that describes this run and proves nothing about others."""
+    return _(
+        "queda muy lejos del {share} exigido; es un hecho de esta ejecución, no una prueba sobre el sistema con un "
+        "{sure} de confianza",
+        share=percent(target),
+        sure=percent(0.95),
     )

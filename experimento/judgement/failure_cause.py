@@ -15,12 +15,18 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import group_reasons
 from experimento.judgement.circumstances import may_limit_new_connections
-from experimento.judgement.judging import flag_within_limit
+from experimento.judgement.explanation import explain_added_answers
 from experimento.judgement.masking import select_requests
-from experimento.judgement.measures import Measures, flag_late, flag_untimed, sample_worse_new_connections
+from experimento.judgement.measures import (
+    Measures,
+    flag_late,
+    flag_untimed,
+    flag_within_limit,
+    sample_worse_new_connections,
+)
 from experimento.judgement.models import Accounting, Summary
 from experimento.judgement.unmeasured import get_measured_count
-from experimento.judgement.wording import explain_added_answers, get_stage_title
+from experimento.judgement.wording import get_stage_title
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import Record, RequestOutcome

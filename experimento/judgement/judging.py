@@ -9,21 +9,31 @@ from numpy.typing import NDArray
 
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _, ngettext
-from comun.stats.intervals import ALPHA, exact
+from comun.stats.intervals import ALPHA
 from experimento.judgement.accounting import explain_unreconciled, judge_count
-from experimento.judgement.added_answers import (
-    AnswerComparison,
-    compare_answers,
-    discount_added_answers,
-    explain_unknown_answers,
-)
+from experimento.judgement.added_answers import compare_answers, explain_unknown_answers
 from experimento.judgement.detection_verdicts import judge_detection
-from experimento.judgement.explanation import OutageAssumption, explain_judgement
-from experimento.judgement.masking import (
-    estimate_masked_share,
-    explain_masking_doubt,
-    select_requests,
+from experimento.judgement.downgrades import (
+    downgrade_if_client_limited,
+    downgrade_if_coarsely_timed,
+    downgrade_if_incomplete,
+    downgrade_if_outcomes_unknown,
+    downgrade_unproven,
+    drop_advice,
+    drop_refutation,
+    refute_if_below_target,
+    weigh_added_answers,
+    weigh_closed_load,
+    weigh_new_connections,
+    withhold_verdict,
 )
+from experimento.judgement.explanation import (
+    OutageAssumption,
+    explain_judgement,
+    explain_plain_failure,
+    explain_renewals,
+)
+from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
@@ -31,32 +41,19 @@ from experimento.judgement.measures import (
     count_unknown_outcomes,
     discount_client_limits,
     flag_untimed,
+    flag_within_limit,
     measure_run_progress,
-    sample_worse_new_connections,
 )
-from experimento.judgement.models import Accounting, RequirementResult
+from experimento.judgement.models import Accounting
+from experimento.judgement.models import RequirementResult as Item
 from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.time_without_service_verdict import judge_time_without_service
-from experimento.judgement.unmeasured import mark_unmeasured
-from experimento.judgement.witness_times import (
-    assume_earliest_ends,
-    describe_resolution,
-    explain_coarse_times,
-    flag_borderline,
-)
-from experimento.judgement.wording import (
-    describe_interval,
-    describe_served_counts,
-    explain_added_answers,
-    explain_plain_failure,
-    explain_possible_rise,
-    explain_renewals,
-    explain_wide_miss,
-)
+from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
+from experimento.judgement.wording import describe_interval, describe_served_counts
 from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
-from experimento.stats.intervals import Flags, Floats, binomial_p_value, is_clustered, longest_failure_run
+from experimento.stats.intervals import Flags, Floats, binomial_p_value, longest_failure_run
 from experimento.stats.metrics import Metric, MetricKind, Source, find_metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import Requirement
@@ -67,20 +64,15 @@ from experimento.stats.verdict import (
     Verdict,
     compare_with_target,
     count_spent_budgets,
-    exceeds_wide_margin,
     find_unproven_outage,
     is_plain_failure,
     judge_rate,
     mark_refuting,
 )
 
-Item = RequirementResult
 _SampleJudge = Callable[[Run, Measures, Requirement, OutageAssumption], Item]
 
 _UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
-# Fewer requests that opened a connection refute nothing. A load replaces so many in one second, unless it has paused
-# for a server with one thread, and then it may have caused their failures itself.
-_FEWEST_NEW_CONNECTIONS = 20
 _END = 2**63  # microseconds; later than any intended time
 
 
@@ -106,7 +98,7 @@ def judge_requirements(
     items = []
     for requirement in requirements:
         item = _judge_requirement(evidence, requirement)
-        items.append(item if requirement.of_monitor else _downgrade_if_incomplete(item, run))
+        items.append(item if requirement.of_monitor else downgrade_if_incomplete(item, run))
     renewals = explain_renewals(run.plan)
     resolution = describe_resolution(measures)
     borderline = int(flag_borderline(run, measures).sum())
@@ -179,23 +171,12 @@ def _judge_sample(evidence: RunEvidence, requirement: Requirement, judge: _Sampl
 
     item = judge_with(evidence.measures)
     if run.ends:
-        item = _downgrade_if_coarsely_timed(item, judge_with(evidence.earliest), run)
+        item = downgrade_if_coarsely_timed(item, judge_with(evidence.earliest), run)
     if unknown := evidence.unknown:
-        item = _downgrade_if_outcomes_unknown(item, judge_with(count_as_served(evidence.earliest, unknown)), unknown)
+        item = downgrade_if_outcomes_unknown(item, judge_with(count_as_served(evidence.earliest, unknown)), unknown)
     if evidence.client_limit and item["verdict"] != Verdict.MET:
-        item = _downgrade_if_client_limited(item, judge_with(evidence.best_case), evidence.client_limit)
-    return _weigh_new_connections(item, run, evidence.earliest, requirement)
-
-
-def _downgrade_if_incomplete(item: Item, run: Run) -> Item:
-    """Downgrade a MET if the load was aborted, or if its records or its reconciliation are missing."""
-    if run.plan.get("abandoned"):
-        item = _downgrade_if_aborted(item)
-    if run.missing_records:
-        return downgrade_unproven(item, _("faltan registros de peticiones"))
-    if run.expects_reconciliation and not run.reconciled and item["subject"] != Metric.GET:
-        return downgrade_unproven(item, explain_unreconciled(run))
-    return item
+        item = downgrade_if_client_limited(item, judge_with(evidence.best_case), evidence.client_limit)
+    return weigh_new_connections(item, run, evidence.earliest, requirement)
 
 
 def _judge_failed(evidence: RunEvidence, requirement: Requirement) -> Item:
@@ -210,104 +191,6 @@ def _judge_failed(evidence: RunEvidence, requirement: Requirement) -> Item:
         reason = _("{reason}; de {n} no se sabe cómo terminaron", reason=reason, n=count(not_served - failed))
     observed = None if not_served and not failed else failed
     return make_result(requirement, decide_count(requirement, failed, not_served), reason, observed=observed)
-
-
-def _downgrade_if_outcomes_unknown(item: Item, best_case: Item, unknown: int) -> Item:
-    """Downgrade a NOT_MET that depends on requests with unknown outcomes. `best_case` counts those as served."""
-    is_doubted = item["verdict"] == Verdict.NOT_MET and best_case["verdict"] != Verdict.NOT_MET
-    if not (is_doubted or _is_undecidable(item, best_case)):
-        return item
-    return _withhold_verdict(
-        item, _("{reason}; de {n} no se sabe cómo terminaron", reason=_drop_refutation(item), n=count(unknown))
-    )
-
-
-def _downgrade_if_coarsely_timed(item: Item, best_case: Item, run: Run) -> Item:
-    """Downgrade a NOT_MET that does not hold if each request ended as early as the witnesses allow."""
-    if item["verdict"] == best_case["verdict"] == Verdict.NOT_MET:
-        return {**item, "chance": best_case["chance"]}  # it decides whether one of several requirements fails the run
-    if item["verdict"] != Verdict.NOT_MET and not _is_undecidable(item, best_case):
-        return item
-    if best_case.get("spent", 0) > 1:  # it misses the target too, so the readings are not what leaves it open
-        return best_case
-    result = _withhold_verdict(item, f"{_drop_refutation(item)}; {explain_coarse_times(run)}")
-    mark_unmeasured(result, "observed")
-    return result
-
-
-def _is_undecidable(item: Item, best_case: Item) -> bool:
-    """Return whether the target lies between a result and its best case, where it stays in a run of any length."""
-    return item["verdict"] == Verdict.INCONCLUSIVE and best_case.get("spent", 0) <= 1 < item.get("spent", 0)
-
-
-def _withhold_verdict(item: Item, reason: str) -> Item:
-    """Make a result inconclusive for a reason that more requests would not remove."""
-    return {**_drop_advice(item), "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-
-
-def _drop_refutation(item: Item) -> str:
-    """Return the reason of a result that is being downgraded, without its argument for NOT_MET."""
-    return item.get("counts", item["reason"]) if item["verdict"] == Verdict.NOT_MET else item["reason"]
-
-
-def _drop_advice(item: Item) -> Item:
-    result = item.copy()
-    result.pop("advice", None)
-    result.pop("needed", None)
-    return {**result, "more": None}
-
-
-def _downgrade_if_client_limited(item: Item, best_case: Item, cause: str) -> Item:
-    """Downgrade a NOT_MET that depends on the load generator's limits, and name them if they affect the verdict."""
-    reason = f"{_drop_refutation(item)}; {cause}"
-    if _is_undecidable(item, best_case):
-        return _withhold_verdict(item, reason)
-    if best_case["verdict"] in (item["verdict"], Verdict.NOT_MET):
-        return item
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason}
-
-
-def _weigh_new_connections(item: Item, run: Run, measures: Measures, requirement: Requirement) -> Item:
-    """Judge by the requests that opened a connection, if those fared worse than the rest."""
-    if item["verdict"] == Verdict.NOT_MET or item["low"] is None or requirement.metric is Metric.REPORTED:
-        return item
-    is_latency = requirement.kind is MetricKind.TIME
-    good = flag_within_limit(requirement, measures) if is_latency else measures.served
-    selection = select_requests(run, measures).during if requirement.of_masking else np.ones(len(good), bool)
-    sample = sample_worse_new_connections(run, good, selection)
-    if sample is None:
-        return item
-
-    passed = int(sample.sum())
-    reason = _(
-        "solo cumplen {good} de las {total} peticiones que estrenaron conexión, como ocurre si falla una réplica o "
-        "si el servicio limita las conexiones nuevas",
-        good=count(passed),
-        total=count(len(sample)),
-    )
-    # A balancer that goes round gives a bad replica more than its share of them: one in two, if it is one of three.
-    failures_allowed = (1 - requirement.share) / requirement.share
-    chance = binomial_p_value(passed, len(sample), max(0.0, 1 - failures_allowed))
-    if chance <= ALPHA and not is_latency and len(sample) >= _FEWEST_NEW_CONNECTIONS:
-        return make_result(requirement, Verdict.NOT_MET, reason, observed=passed / len(sample), chance=chance)
-    low = exact(passed, len(sample)).low
-    item = {**item, "reason": reason, "low": low}
-    return item if low >= requirement.share else _withhold_verdict(item, reason)
-
-
-def _downgrade_if_aborted(item: Item) -> Item:
-    """Downgrade the MET of an aborted load: its requests in flight, which may have hung, left no record."""
-    if item["verdict"] != Verdict.MET:
-        return item
-    reason = _("{reason}; la carga no ha llegado a su final, y faltan las peticiones en curso", reason=item["reason"])
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-
-
-def downgrade_unproven(item: Item, why: str) -> Item:
-    """Turn a MET into INCONCLUSIVE, because evidence that could refute it is missing."""
-    if item["verdict"] != Verdict.MET:
-        return item
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {why}", "groups": None}
 
 
 def _explain_missing_evidence(run: Run, requirement: Requirement) -> str:
@@ -327,7 +210,7 @@ def _judge_percentile(run: Run, measures: Measures, requirement: Requirement, as
     within = flag_within_limit(requirement, measures)
     possible = within | flag_untimed(measures, requirement.subject)
     item = _judge_latency(requirement, measures, assumption)
-    item = _weigh_closed_load(item, run.plan, measures, possible, assumption)
+    item = weigh_closed_load(item, run.plan, measures, possible, assumption)
     return _attach_time_claim(item, measures.clock, within, run.plan, assumption.pace)
 
 
@@ -338,9 +221,9 @@ def _judge_service(run: Run, measures: Measures, requirement: Requirement, assum
         is_complete = len(run.records) >= (run.plan.get("planned") or 0)
         item = _judge_sequential(requirement, measures, run.plan, item, is_complete=is_complete)
     item["by_time"] = compute_share_by_time(measures.clock, measures.served)
-    item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption)
+    item = weigh_closed_load(item, run.plan, measures, measures.served, assumption)
     if run.plan.get("stalled"):
-        item = _refute_if_below_target(item, measures)
+        item = refute_if_below_target(item, measures)
     return _attach_time_claim(item, measures.clock, measures.served, run.plan, assumption.pace)
 
 
@@ -364,72 +247,15 @@ def _judge_reported(run: Run, measures: Measures, requirement: Requirement, assu
             share=percent(worst_case["observed"]),
         )
         if worst_case["verdict"] != Verdict.MET:
-            item = _withhold_verdict(item, f"{item['counts']}; {why}")
+            item = withhold_verdict(item, f"{item['counts']}; {why}")
     return _attach_time_claim(item, measures.clock[measures.answered], available, run.plan, assumption.pace)
-
-
-def _refute_if_below_target(item: Item, measures: Measures) -> Item:
-    """Decide the service of a suite that has stopped answering. Its outage has no end, so it is no sampling error."""
-    if item["verdict"] != Verdict.INCONCLUSIVE or item.get("spent", 0) <= 1:
-        return item
-    reason = _(
-        "{good} de {total} servidas, y la suite ya no puede contestar ninguna",
-        good=count(int(measures.served.sum())),
-        total=count(len(measures.served)),
-    )
-    return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value, "chance": None}
 
 
 def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
     """Judge the share of the clients who did not notice a fault: they were served, and their answer was no worse."""
     item = _judge_served_during_faults(run, measures, requirement, assumption)
     comparison = compare_answers(run, measures)
-    return _weigh_added_answers(item, requirement, comparison) if comparison else item
-
-
-def _weigh_added_answers(item: Item, requirement: Requirement, comparison: AnswerComparison) -> Item:
-    """Correct the result of `masked` for the `No disponible` answers that the faults add.
-
-    `masked>=90%` allows ten points. A rise of 15 to 25 points is not met, 5 to 15 is inconclusive, and 2 to 8 is met.
-    """
-    shares = comparison.shares
-    if shares is None:
-        return _doubt_answers(item, comparison.doubt)
-
-    if shares["has_risen"]:
-        item = {**item, "observed": discount_added_answers(item["observed"] or 0.0, shares)}
-    if item["verdict"] == Verdict.NOT_MET and not shares["has_risen"]:
-        return item
-    best_share = (item["high"] or 1.0) * (1 - shares["added"])
-    if shares["added"] and best_share < requirement.value:
-        return make_result(requirement, Verdict.NOT_MET, explain_added_answers(shares), observed=item["observed"])
-
-    worst_share = (item["low"] or 0.0) * (1 - shares["most_added"])
-    served = item["reason"]
-    if shares["has_risen"] and item["verdict"] == Verdict.MET:  # its interval is that of the served share alone
-        served = item["counts"]
-    item = {**item, "reason": f"{served}; {explain_possible_rise(shares)}"}
-    if shares["has_risen"]:
-        item = {**item, "low": worst_share, "high": best_share}
-    if worst_share >= requirement.value:
-        return item
-    if shares["has_risen"]:
-        why = _(
-            "el fallo empeoró las respuestas, pero faltan peticiones para saber si más de lo permitido; aumente --rate "
-            "o use --repeat"
-        )
-        return downgrade_unproven(item, why)
-    return _doubt_answers(item, comparison.doubt)
-
-
-def _doubt_answers(item: Item, doubt: str) -> Item:
-    """Withhold a pass of `masked`, and its figure: the served share is 100 % even if every answer is bad."""
-    if not doubt or item["verdict"] == Verdict.NOT_MET:
-        return item
-    reason = f"{item['reason']}; {doubt}"
-    doubted: Item = {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-    mark_unmeasured(doubted, "observed")
-    return doubted
+    return weigh_added_answers(item, requirement, comparison) if comparison else item
 
 
 def _judge_served_during_faults(
@@ -472,69 +298,13 @@ def _judge_served_during_faults(
     judgement = judge_rate(served, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=0)
     item = explain_judgement(requirement, judgement, reason, assumption)
     item["by_time"] = by_time
-    item = _weigh_closed_load(item, run.plan, measures, measures.served, assumption, selection=requests.during)
+    item = weigh_closed_load(item, run.plan, measures, measures.served, assumption, selection=requests.during)
     doubt = explain_masking_doubt(run, measures, requirement.value)
     return downgrade_unproven(item, doubt) if doubt else item
 
 
 def _attach_time_claim(item: Item, times: NDArray[np.int64], good: Flags, plan: RunPlan, pace: float) -> Item:
     return cast("Item", add_time_claim(dict(item), times, good, plan, pace))
-
-
-def is_closed_model(plan: RunPlan) -> bool:
-    """Return whether the load is a closed model, in which each user waits for a response, as in Locust."""
-    return plan.get("model") in ("closed", "locust")
-
-
-def _measure_outage_share(measures: Measures, good: Flags, selection: Flags | None = None) -> float:
-    """Return the share of the time in which at least two consecutive requests failed.
-
-    One request that hangs also holds up its user, but it does not show that the service was down meanwhile.
-    """
-    is_up = good | np.append(True, good[:-1])[: len(good)]
-    share = compute_share_by_time(measures.clock, is_up, selection)
-    return 0.0 if share is None else 1 - share
-
-
-def _weigh_closed_load(
-    item: Item,
-    plan: RunPlan,
-    measures: Measures,
-    good: Flags,
-    assumption: OutageAssumption,
-    *,
-    selection: Flags | None = None,
-) -> Item:
-    """Correct the result of a closed load whose share weighted by time misses the target.
-
-    Waiting users send fewer requests, so the share of requests understates outages, while the ASR asks for "99 % of the
-    time". The share by time has no confidence interval, so it gives NOT_MET only as a plain failure or a wide miss.
-    """
-    by_time = item["by_time"]
-    target = item["target"]
-    if not is_closed_model(plan) or by_time is None or by_time >= target or item["verdict"] == Verdict.NOT_MET:
-        return item
-    outage_share = _measure_outage_share(measures, good, selection)
-    if is_plain_failure(outage_share, target, assumption.progress):
-        why = explain_plain_failure(count_spent_budgets(outage_share, target))
-        return {**_refute_by_time(item, why), "plain": True}
-    # Slow requests take most of a user's time, so two that are adjacent by chance must not count as an outage.
-    if exceeds_wide_margin(outage_share, target, assumption.progress) and is_clustered(~good):
-        return {**_refute_by_time(item, explain_wide_miss(target)), "wide": True}
-    if item.get("spent", 0) > 1:  # more requests may refute it
-        return item
-    reason = _(
-        "{reason}; por tiempo es solo el {share}; una carga abierta lo aclararía",
-        reason=item["reason"],
-        share=percent(by_time),
-    )
-    return _withhold_verdict(item, reason)
-
-
-def _refute_by_time(item: Item, why: str) -> Item:
-    share = percent(item["by_time"])
-    reason = _("{reason}; por tiempo es solo el {share}: {why}", reason=item["reason"], share=share, why=why)
-    return {**_withhold_verdict(item, reason), "verdict": Verdict.NOT_MET.value}
 
 
 def _judge_latency(requirement: Requirement, measures: Measures, assumption: OutageAssumption) -> Item:
@@ -549,7 +319,7 @@ def _judge_latency(requirement: Requirement, measures: Measures, assumption: Out
     if item["verdict"] != Verdict.MET:
         best_case = replace(measures, stages={requirement.subject: np.where(unknown, 0.0, times)})
         if _judge_time(requirement, best_case, assumption)["verdict"] != Verdict.NOT_MET:
-            item = {**_withhold_verdict(item, _drop_refutation(item)), "chance": 1.0}
+            item = {**withhold_verdict(item, drop_refutation(item)), "chance": 1.0}
     reason = _("{reason}; de {n} no se sabe cuándo terminaron", reason=item["reason"], n=count(int(unknown.sum())))
     return {**item, "reason": reason, "observed": _compute_percentile(times[~unknown], requirement.share)}
 
@@ -558,12 +328,6 @@ def _compute_percentile(times: Floats, share: float) -> float | None:
     """Return a percentile of latencies; None if it falls on a request without an answer."""
     value = float(np.quantile(np.nan_to_num(times, nan=np.inf, posinf=np.inf), share, method="inverted_cdf"))
     return value if np.isfinite(value) else None
-
-
-def flag_within_limit(requirement: Requirement, measures: Measures) -> Flags:
-    """Flag the requests that meet the limit of a latency requirement."""
-    times = measures.stages[requirement.subject]  # NaN (no answer) is never within the limit
-    return times < requirement.value if requirement.strict else times <= requirement.value
 
 
 def _judge_time(requirement: Requirement, measures: Measures, assumption: OutageAssumption) -> Item:
@@ -623,7 +387,7 @@ def _judge_sequential(
             reason += f"; {explain_plain_failure(item['spent'])}"
         longest = max(item["groups"] or 0, bound_outage_requests(plan), longest_failure_run(~measures.served))
         return {
-            **_drop_advice(item),
+            **drop_advice(item),
             "verdict": verdict.value,
             "reason": reason,
             "decided_after": test.judged,
@@ -631,7 +395,7 @@ def _judge_sequential(
         }
     if is_complete:
         return item  # not stopped early: the other half of the 5 % error rate is for this final test
-    return _withhold_verdict(item, _("la ejecución terminó antes de que la prueba secuencial decidiera"))
+    return withhold_verdict(item, _("la ejecución terminó antes de que la prueba secuencial decidiera"))
 
 
 def _explain_downgrade(unbounded: bool, **values: str) -> str:

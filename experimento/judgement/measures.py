@@ -9,10 +9,12 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.messages import Status
 from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
 from experimento.stats.intervals import Flags, Floats, ShareSample, rise_p_value
+from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import measure_progress
 
 _MOMENT = 10_000  # microseconds; requests in one such slot, as in a burst, share their weight
@@ -231,3 +233,14 @@ def discount_client_limits(run: Run, measures: Measures) -> tuple[Measures, str]
     else:
         cause = _("parte de la latencia es retraso del propio generador")
     return replace(measures, served=served, stages=stages), cause
+
+
+def is_closed_model(plan: RunPlan) -> bool:
+    """Return whether the load is a closed model, in which each user waits for a response, as in Locust."""
+    return plan.get("model") in ("closed", "locust")
+
+
+def flag_within_limit(requirement: Requirement, measures: Measures) -> Flags:
+    """Flag the requests that meet the limit of a latency requirement."""
+    times = measures.stages[requirement.subject]  # NaN (no answer) is never within the limit
+    return times < requirement.value if requirement.strict else times <= requirement.value

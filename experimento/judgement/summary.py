@@ -30,7 +30,9 @@ from experimento.judgement.accounting import (
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.circumstances import describe_events, describe_run
 from experimento.judgement.detection import describe_obstacle, explain_early_end, summarize_detection
+from experimento.judgement.downgrades import downgrade_unproven
 from experimento.judgement.downtime import Outages, find_outages, judge_time
+from experimento.judgement.explanation import explain_renewals
 from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.fault_signs import (
     HOW_TO_CONFIRM,
@@ -42,7 +44,7 @@ from experimento.judgement.fault_signs import (
     list_signs,
 )
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
-from experimento.judgement.judging import downgrade_unproven, is_closed_model, judge_requirements
+from experimento.judgement.judging import judge_requirements
 from experimento.judgement.masking import (
     count_noticed_faults,
     estimate_masked_share,
@@ -57,6 +59,7 @@ from experimento.judgement.measures import (
     flag_unjudged,
     flag_untimed,
     has_client_limited,
+    is_closed_model,
     is_wholly_unjudged,
     measure_run,
     measure_run_progress,
@@ -77,7 +80,6 @@ from experimento.judgement.timeline import build_timeline, summarize_latencies, 
 from experimento.judgement.unmeasured import drop_unmeasured_figures, mark_share_unmeasured
 from experimento.judgement.value_counts import count_values
 from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
-from experimento.judgement.wording import explain_renewals
 from experimento.runs.edits import list_masked_problems
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END

@@ -2,26 +2,16 @@
 
 import re
 from collections.abc import Iterable, Mapping
-from math import ceil
 from typing import Any
 
 from comun.http.body import BODY_LIMIT
 from comun.i18n.figures import count, decimal, percent, round_share
 from comun.i18n.language import N_, _, ngettext
-from comun.messages import Hop, Status
+from comun.messages import Hop
 from experimento.exits import Exit
-from experimento.judgement.models import (
-    Downtime,
-    MoreReasons,
-    RequirementResult,
-    Share,
-    Summary,
-    TimeAvailability,
-    UnavailableAnswers,
-)
+from experimento.judgement.models import Downtime, MoreReasons, RequirementResult, Share, Summary, TimeAvailability
 from experimento.reconciliation.findings import END_TITLES
 from experimento.runs.latency import END_TO_END, GET
-from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
@@ -123,21 +113,6 @@ def qualify_if_partly_read(verdict: str, *summaries: Summary) -> str:
     return _("{verdict} (respuestas leídas en parte)", verdict=verdict)
 
 
-def explain_renewals(plan: RunPlan) -> str:
-    """Say that some latencies include a new login; "" if the session never expired."""
-    generator = plan.get("generator") or {}
-    renewed = generator.get("renewed")
-    if not renewed:
-        return ""
-    return ngettext(
-        "la latencia de {n} petición incluye renovar la sesión de [[setup]], que tardó {time}",
-        "la latencia de {n} peticiones incluye renovar la sesión de [[setup]], que tardó hasta {time}",
-        renewed,
-        n=count(renewed),
-        time=format_latency(generator.get("longest_renewal", 0)),
-    )
-
-
 def explain_partly_read(number: int) -> str:
     """Explain that a stream which breaks later counts as served, and how to have it read whole."""
     return ngettext(
@@ -149,31 +124,6 @@ def explain_partly_read(number: int) -> str:
         n=count(number),
         size=BODY_LIMIT >> 20,
         remedy=READ_WHOLE,
-    )
-
-
-def explain_added_answers(unavailable: UnavailableAnswers) -> str:
-    """Give the share of `No disponible` during the faults beside the usual one."""
-    during = {"status": _(Status.UNAVAILABLE.text), "during": percent(unavailable["during"])}
-    if "aftermath" in unavailable:
-        sentence = N_("durante el fallo y las {n} respuestas siguientes, el {during} fue «{status}»")
-        observed = _(sentence, n=count(unavailable["aftermath"]), **during)
-    else:
-        observed = _("durante el fallo, el {during} de las respuestas fue «{status}»", **during)
-    usual = percent(unavailable["usual"])
-    if unavailable.get("is_usual_known"):
-        return _("{observed}, frente al {usual} que da el receptor simulado", observed=observed, usual=usual)
-    return _("{observed}, frente al {usual} antes del fallo", observed=observed, usual=usual)
-
-
-def explain_possible_rise(unavailable: UnavailableAnswers) -> str:
-    """Give both shares of `No disponible`, and the largest rise that they leave possible."""
-    shares = explain_added_answers(unavailable)
-    if not unavailable["most_added"]:
-        return shares
-    points = decimal(ceil(1_000 * unavailable["most_added"]) / 10, 1)
-    return _(
-        "{shares}; con estas peticiones, aún cabe una subida de hasta {points} puntos", shares=shares, points=points
     )
 
 
@@ -411,24 +361,6 @@ def format_observed(item: RequirementResult) -> str:
     if kind is MetricKind.RATE:
         return decimal(observed * 3_600, 1) + "/h"
     return percent(round_share(observed, 1, [item["target"]]) if item["subject"] == "service" else observed)
-
-
-def explain_plain_failure(spent: float) -> str:
-    """Explain a "not met" that rests on the `spent` error budgets and not on an interval."""
-    return _(
-        "se gastó {n} veces el margen que permite el requisito, demasiado para ser mala suerte",
-        n=count(int(spent)),
-    )
-
-
-def explain_wide_miss(target: float) -> str:
-    """Explain a "not met" that describes this run and proves nothing about others."""
-    return _(
-        "queda muy lejos del {share} exigido; es un hecho de esta ejecución, no una prueba sobre el sistema con un "
-        "{sure} de confianza",
-        share=percent(target),
-        sure=percent(0.95),
-    )
 
 
 def describe_outages(found: Downtime) -> str:

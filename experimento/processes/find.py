@@ -17,7 +17,7 @@ from experimento.processes.machine import LocalProcess
 from experimento.processes.pids import find_main_pids, find_pids, find_top_pid, match_pid
 from experimento.supervision.protection import list_descendants
 from experimento.system import containers
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import System
 
 

@@ -16,7 +16,7 @@ from experimento.journal.containers import mark_ended
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
 from experimento.supervision import rollback
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import System
 
 BROKER = "broker"  # the name of the broker's `[[process]]`

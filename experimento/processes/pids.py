@@ -18,13 +18,9 @@ from comun.process_start import read_start_time
 from experimento.journal.containers import ProcessId
 from experimento.journal.worker_records import read_workers
 from experimento.processes.machine import find_pid
-from experimento.processes.spared import (
-    NamesProtectedProcess,
-    is_spared,
-    list_spared_matches,
-)
+from experimento.processes.spared import NamesProtectedProcess, is_spared, list_spared_matches
 from experimento.supervision.protection import list_descendants
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import System
 
 _CLOCK_TOLERANCE = 60.0  # seconds a process may appear younger than its PID file, to allow for clock changes

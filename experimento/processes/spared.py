@@ -15,7 +15,7 @@ from experimento.processes.machine import LocalProcess
 from experimento.supervision.protection import is_protected
 from experimento.supervision.terminals import hosts_terminal, is_editor, parse_shell_call
 from experimento.system.commands import split_commands
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 
 _LAUNCH_WORD = re.compile(r"exec|env|nohup|setsid|-u|[A-Za-z_]\w*=.*", re.DOTALL)
 _REDIRECTION = re.compile(r"\d?>|</dev/null|&")

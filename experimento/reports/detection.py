@@ -11,27 +11,19 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.added_answers import discount_added_answers
 from experimento.judgement.detection import BUFFERED, Detection, Percentile, ReportTimes, read_detection
 from experimento.judgement.detection_verdicts import describe_false_alarms, describe_hourly_interval
+from experimento.judgement.explanation import explain_added_answers
 from experimento.judgement.incidents import CALL_CENTER
-from experimento.judgement.models import (
-    IncidentEntry,
-    Incidents,
-    Summary,
-    TimeWithoutService,
-)
+from experimento.judgement.models import IncidentEntry, Incidents, Summary, TimeWithoutService
 from experimento.judgement.wording import (
     UNTIMED_WORK,
     WORK_DONE_AFTER_LOAD,
     describe_interval,
     describe_served_counts,
-    explain_added_answers,
     lacks_work_times,
 )
 from experimento.output.document import Document, Facts, Moment, OnPage, Text, Untrusted, join
 from experimento.reports.run_events import format_time_of_day
-from experimento.runs.fault_record import (
-    FaultLog,
-    ReportOutcome,
-)
+from experimento.runs.fault_record import FaultLog, ReportOutcome
 from experimento.stats.formatting import format_duration, format_roughly
 from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.metrics import Metric

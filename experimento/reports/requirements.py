@@ -4,8 +4,9 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _
 from experimento.judgement import wording
 from experimento.judgement.detection import read_detection
+from experimento.judgement.explanation import explain_added_answers, explain_possible_rise
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.wording import describe_served_counts, explain_added_answers, explain_possible_rise
+from experimento.judgement.wording import describe_served_counts
 from experimento.output.document import Item, Marked, Styled, Text, Tone, Untrusted
 from experimento.output.terminal import Paint, render_text
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH

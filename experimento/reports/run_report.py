@@ -16,7 +16,7 @@ from experimento.exits import Exit
 from experimento.judgement import wording
 from experimento.judgement.accounting import count_unallowed, explain_unchecked
 from experimento.judgement.detection import read_detection
-from experimento.judgement.judging import is_closed_model
+from experimento.judgement.measures import is_closed_model
 from experimento.judgement.models import Summary
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.output import markup_renderers, terminal

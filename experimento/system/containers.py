@@ -15,7 +15,7 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.containers import Container, ContainerProcess, ProcessId
 from experimento.system.commands import CommandFailed, run_fault_command
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import System
 
 EXEC_TIMEOUT = 30.0  # seconds

@@ -1,20 +1,20 @@
 """Describe what a request *usually* does, which is what it does without a fault.
 
 The follower records a few such requests, the *baselines*, and keeps them in a `UsualRequest`. The proof plans its
-faults from that, and compares each trial with its `reference`. It also shows flaws that need no fault, such as a call
-without a timeout.
+faults from that, and compares each trial with its `reference`.
 
 An *operation* is the record of the start or the end of some effects, such as a commit's writes. A *site* is the place
 of an effect in the code. *Copies* are tasks that one request publishes with the same name and arguments.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
-from celery_accounting.effects.record import Action, Effect, EffectKind, Operation
+from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_proof.proof.compare.actors import WebProfile
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.bookkeeping import find_bookkeeping, find_payments
 from celery_proof.proof.compare.claims import Claims
 from celery_proof.proof.compare.comparison import Reference
@@ -25,115 +25,15 @@ from celery_proof.proof.compare.variation import list_variants
 from celery_proof.proof.compare.work import is_run_record, list_lasting_changes, precedes_lookups
 from celery_proof.proof.model.declarations import Declarations
 from celery_proof.proof.model.evidence import Observation
-from celery_proof.proof.model.points import RequestEffect, name_effect, name_host
+from celery_proof.proof.model.points import RequestEffect, name_effect
 from celery_proof.proof.model.recording import (
     WEB,
     OwnedEffect,
-    Owner,
     Recording,
-    has_idempotency_key,
-    is_ignored,
     list_effects,
     list_publications,
     list_row_changes,
 )
-
-
-@dataclass(frozen=True, slots=True)
-class Baseline:
-    """A request without a crash, followed while the agent recorded."""
-
-    observation: Observation
-    web_processes: frozenset[str]  # the web server's process ids
-    foreign_sites: frozenset[str] = frozenset()  # those that the web server also has while the proof sends nothing
-
-    @property
-    def web_operations(self) -> list[Operation]:
-        return [self.observation.operations[position] for position in self._locate_web_operations()]
-
-    @property
-    def web_calls(self) -> list[Operation]:
-        """The web server's operations, with the reads of its views."""
-        reads = [read for read in self.observation.reads if self._is_from_web(read)]
-        return replace(self.observation, operations=self.web_operations, reads=reads).calls
-
-    def list_calls(self, owner: Owner) -> list[Operation]:
-        """Return the operations and the reads of the web server, or of the request's tasks with one name."""
-        if owner is WEB:
-            return self.web_calls
-        return [call for call in self.observation.calls if self.observation.own_tasks.get(call.task) == owner]
-
-    @property
-    def reading_tasks(self) -> set[str]:
-        """The names of the request's tasks that read a file, a table, a key or a URL.
-
-        A write that changed nothing is a read too: `SET NX` may find its key because the work is already done.
-        """
-        observation = self.observation
-        callers = {read.task for read in observation.reads if not read.effects[0].is_in_receiver}
-        ends = [operation for operation in observation.operations if operation.has_ended]
-        vain_writers = {end.task for end in ends if not end.effects}
-        readers = callers | vain_writers | observation.reading_tasks
-        return {name for task, name in observation.own_tasks.items() if task in readers}
-
-    @property
-    def early_sites(self) -> list[str]:
-        """The sites of the web server's effects before its response, in order and without writes to a cache."""
-        early = self.observation.operations[: self.observation.operations_before_response]
-        effects = list_effects(operation for operation in early if operation.has_ended and self._is_from_web(operation))
-        return [effect.site for effect in effects if effect.action is not Action.CACHE]
-
-    @property
-    def late_sites(self) -> set[str]:
-        """The sites of the web server's effects after its response."""
-        response_position = self.observation.operations_before_response
-        late_positions = [position for position in self._locate_web_operations() if position >= response_position]
-        late_operations = [self.observation.operations[position] for position in late_positions]
-        return {effect.site for effect in list_effects(late_operations)}
-
-    @property
-    def web_sites(self) -> set[str]:
-        return {effect.site for effect in list_effects(self.web_operations)}
-
-    @property
-    def recording(self) -> Recording:
-        """The completed effects of the request's view and tasks, in the form in which they are compared."""
-        tasks = self.observation.own_tasks
-        web_positions = set(self._locate_web_operations())
-        effects = []
-        for position, operation in enumerate(self.observation.operations):
-            owner = WEB if position in web_positions else tasks.get(operation.task)
-            if operation.has_ended and owner is not None:
-                effects += [OwnedEffect(owner, effect) for effect in operation.effects]
-        return Recording(effects, self.observation.count_started(tasks))
-
-    def _locate_web_operations(self) -> Iterator[int]:
-        """Yield the positions of the web server's operations that belong to this request.
-
-        A view begins by inserting an order. If that insert comes again after the response, another client's request
-        has begun. From then on, an operation is ours only if it has a site that our request has not had yet.
-        """
-        first_site = next(iter(self.early_sites), None)
-        own_sites: set[str] = set()
-        has_other_request = False
-        for position, operation in enumerate(self.observation.operations):
-            if not self._is_from_web(operation):
-                continue
-            sites = {effect.site for effect in operation.effects}
-            is_after_response = position >= self.observation.operations_before_response
-            if is_after_response and first_site in sites:
-                has_other_request = True
-            if has_other_request and sites.issubset(own_sites):
-                continue
-            if operation.has_ended:
-                own_sites |= sites
-            yield position
-
-    def _is_from_web(self, operation: Operation) -> bool:
-        """Return whether the web server made an operation, outside any task and at none of the `foreign_sites`."""
-        if operation.task or operation.process not in self.web_processes:
-            return False
-        return not any(effect.site in self.foreign_sites for effect in operation.effects)
 
 
 @dataclass(frozen=True)
@@ -335,79 +235,13 @@ class UsualRequest:
                     tasks.add(effect.target)
         return sorted(tasks)
 
-    def list_hanging_calls(self) -> list[RequestEffect]:
-        """Return the calls without a timeout, in tasks without a soft time limit."""
-        observation = self.last.observation
-        tasks = observation.own_tasks
-        calls = []
-        for operation in observation.calls:
-            is_start_record = not operation.has_ended
-            if is_start_record and operation.task in tasks:
-                calls += [OwnedEffect(operation.name, effect) for effect in operation.effects if effect.can_hang]
-        return self.describe_effects(calls)
-
-    def list_failing_calls(self) -> list[RequestEffect]:
-        """Return the mails and calls that never succeed even without a fault, as when their mock is not running."""
-        effects = [effect for recording in self.reference.recordings for _owner, effect in recording.effects]
-        done = {name_effect(effect.kind, effect.target) for effect in effects if effect.action is not Action.UNSURE}
-        failing = {}
-        owners: list[Owner] = [WEB, *sorted(self.recorded_tasks)]
-        for owner in owners:
-            for call in list_effects(self.last.list_calls(owner)):
-                name = name_effect(call.kind, call.target)
-                if name in done or not _is_mail_or_http_write(call):
-                    continue
-                if not _may_have_nothing_to_delete(call, effects):
-                    failing[name] = OwnedEffect(owner, call)
-        calls = self.describe_effects(failing.values())
-        return [call for call in calls if not is_ignored(call.kind, call.target, self.ignored_effects)]
-
     def has_fixed_arguments(self, task: str) -> bool:
         """Return whether every request publishes a task with the same arguments, as with `send_queued_mail()`."""
-        publications = [_list_arguments(recording) for recording in self.reference.recordings]
+        publications = [list_arguments(recording) for recording in self.reference.recordings]
         if len(publications) < 2:  # one request cannot show that
             return False
         in_every_request = set.intersection(*publications)
         return any(name == task for name, _arguments in in_every_request)
-
-    def list_calls_with_fixed_key(self) -> list[RequestEffect]:
-        """Return the calls that have one idempotency key for different work. A service would do only the first."""
-        effects = self.reference.recordings[-1].effects
-        contents_by_key = defaultdict(set)
-        for owned in effects:
-            contents_by_key[owned.site, owned.effect.item].add(tuple(owned.effect.content))  # `item` is a call's key
-        upload_targets = {effect.target for _owner, effect in effects if effect.is_new}
-
-        calls = []
-        for owned in effects:
-            effect = owned.effect
-            if not has_idempotency_key(effect):
-                continue
-            is_upload = effect.target.startswith("PUT ") or effect.target in upload_targets
-            if is_upload:  # its key is only its address
-                continue
-            # A loop may give the order's key to the call for each recipient.
-            is_reused_within_request = len(contents_by_key[owned.site, effect.item]) > 1
-            if is_reused_within_request or self._is_key_reused_across_requests(owned):
-                calls.append(owned)
-        return self.describe_effects(calls)
-
-    def _is_key_reused_across_requests(self, call: OwnedEffect) -> bool:
-        """Return whether a call of the last baseline has an idempotency key that the first one used for other work.
-
-        Equal calls may rightly share a key, as when each order creates the same customer. Two orders' payments may not.
-        """
-        first = self.reference.recordings[0]
-        last = self.reference.recordings[-1]
-        effect = call.effect
-        calls_with_same_key = [other for other in first.select_site(call.site) if other.item == effect.item]
-        if not calls_with_same_key:
-            return False
-        if any(other.content != effect.content for other in calls_with_same_key):
-            return True
-        is_payment = name_effect(effect.kind, effect.target) in self.payments
-        have_tasks_other_arguments = _list_arguments(first) != _list_arguments(last)
-        return is_payment and have_tasks_other_arguments
 
     @property
     def is_idle(self) -> bool:
@@ -484,7 +318,7 @@ def _name_effects(effects: Iterable[Effect]) -> list[str]:
     return sorted({name_effect(effect.kind, effect.target) for effect in effects})
 
 
-def _list_arguments(recording: Recording) -> set[tuple[str, str]]:
+def list_arguments(recording: Recording) -> set[tuple[str, str]]:
     """Return the name of each task that a request published, paired with the digest of its arguments."""
     return {(effect.target, effect.item) for _owner, effect in recording.effects if effect.kind is EffectKind.PUBLISH}
 
@@ -497,21 +331,3 @@ def _list_copies_of_first(baseline: Baseline, task: str) -> list[str]:
         if copies[0] == first_id:
             return copies
     return []
-
-
-def _is_mail_or_http_write(call: Effect) -> bool:
-    if call.kind is EffectKind.HTTP:
-        return call.action in (Action.ADD, Action.SET, Action.REMOVE)
-    return call.kind is EffectKind.MAIL
-
-
-def _may_have_nothing_to_delete(call: Effect, effects: Sequence[Effect]) -> bool:
-    """Return whether a `DELETE` that had no effect went to a service that accepted the request's other calls.
-
-    A task deletes a search entry, gets a 404, and creates the entry. The agent does not record that status.
-    """
-    if call.action is not Action.REMOVE:
-        return False
-    calls = [effect for effect in effects if effect.kind is EffectKind.HTTP]
-    actions_at_host = {other.action for other in calls if name_host(other.target) == name_host(call.target)}
-    return bool(actions_at_host) and Action.UNSURE not in actions_at_host

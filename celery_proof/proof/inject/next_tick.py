@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Effect
 from celery_accounting.faults import ANY_TASK, ClockEvent, ClockEventKind
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.claims import Claims, name_key
-from celery_proof.proof.compare.usual import Baseline
 from celery_proof.proof.inject.pauses import PauseControl
 from celery_proof.proof.judge.continuation import Remainder, find_remainder
 from celery_proof.proof.model.evidence import Crash

@@ -4,7 +4,7 @@ To see why a trial got its verdict, start at `verdict.judge`:
 
 1. Compare the request with the baselines. After an error, `handling` first takes out what the error handlers did.
    `second_calls` keeps, as doubts, those of their calls that may repeat the work.
-2. `excuses` sets the harmless differences aside.
+2. `excusing` sets the harmless differences aside, by the rules of `excuses`.
 3. A policy names the harm: `crash_policy`, `error_policy`, `overlap_policy` or `late_write_policy`.
 4. `doubts` makes undecided what the trial does not prove. `continuation` says how the retry or the next tick fared,
    and `rerun` why one more run did not finish the work.

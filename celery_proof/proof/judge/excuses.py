@@ -1,14 +1,12 @@
-"""Set aside the effects that differ and do no harm, such as a cache entry or a count of attempts.
+"""The rules for the effects that differ and do no harm, such as a cache entry or a count of attempts.
 
-`verdict.analyze` calls `excuse_differences` after the comparison, and before a policy names the harm. The policies ask
-`has_left_work` whether a failed request is half done. `list_excused` gives the report all that was set aside.
+`excusing` applies them to a trial. The policies ask `has_left_work` whether a failed request is half done.
 
 To add a rule, write a subclass of `Excuse` with an example in its docstring, and put it in `EXCUSES`. A rule that
 rests on a name takes it from `Guess`, and also checks the data.
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from itertools import pairwise
 
 from celery_accounting.effects.digests import NULL
@@ -22,58 +20,12 @@ from celery_proof.proof.model.declarations import Declarations
 from celery_proof.proof.model.names import Guess
 from celery_proof.proof.model.points import Deviation, EffectDifference
 from celery_proof.proof.model.recording import RELAY, WEB, OwnedEffect, Site, is_ignored, list_effects
-from celery_proof.proof.model.row import ExcusedEffect
 from comun.i18n.language import N_
-
-
-def excuse_differences(analysis: Analysis) -> Analysis:
-    """Return the analysis with the differences that a rule covers moved to `excused`.
-
-    A retry repeats `SET attempts = attempts + 1, total = total + 5`. The column `attempts` is excused, but the
-    difference stays because of `total`.
-    """
-    remaining = []
-    excused = list(analysis.excused)
-    excused_names = set()
-    unexcused_names = set()
-    for difference in analysis.differences:
-        for part in _split_by_column(difference):
-            rule = _find_covering_rule(part, analysis)
-            if rule is None:
-                remaining.append(difference)
-                unexcused_names.add(_get_name(part))
-                continue
-            excused.append(ExcusedEffect(rule.code, part.kind, part.target, part.where, part.own_line, part.changed))
-            if part.deviation is Deviation.REPEATED:
-                excused_names.add(_get_name(part))
-    if excused_names:  # a new row may copy an excused counter, as into `receipts.attempt`
-        writes = [write for write in analysis.claims.writes if write.value]
-        excused_names |= {write.name for write in writes if find_bookkeeping_rule(write, analysis)}
-    return replace(
-        analysis,
-        differences=list(dict.fromkeys(remaining)),
-        excused=excused,
-        excused_names=excused_names - unexcused_names,
-    )
 
 
 def has_left_work(effects: Iterable[OwnedEffect], analysis: Analysis) -> bool:
     """Return whether some effects include work that a failed request must not leave: a charge, but no stray file."""
-    return not all(_find_leftover_rule(owned, analysis) for owned in list_changes(effects, analysis))
-
-
-def list_excused(analysis: Analysis) -> list[ExcusedEffect]:
-    """Return all that the rules set aside: differences, what was never compared, and what a failed request left."""
-    candidates = [(effect, _find_explaining_rule(effect, analysis)) for effect in _list_passed_over(analysis)]
-    has_failed_midway = analysis.evidence.failure and analysis.own_missing
-    if has_failed_midway or analysis.evidence.is_unanswered:
-        candidates += [(owned.effect, _explain_leftover(owned, analysis)) for owned in analysis.effects]
-    excused = [
-        ExcusedEffect(rule.code, effect.kind, effect.target, effect.where, effect.own_line)
-        for effect, rule in candidates
-        if rule
-    ]
-    return list(dict.fromkeys([*analysis.excused, *excused]))
+    return not all(find_leftover_rule(owned, analysis) for owned in list_changes(effects, analysis))
 
 
 class Excuse:
@@ -271,7 +223,7 @@ class AttemptCounter(Excuse):
             return not is_work and all(map(self.is_counter, writes))
 
         # A log, such as the table `delivery_attempts`, may get one more entry for each retry.
-        name = _get_name(difference)
+        name = get_difference_name(difference)
         is_log = self._is_named_log(name) and all(_adds_one_entry(effect, name) for effect in effects)
         extra_entries = difference.count - difference.expected
         return is_log and extra_entries <= self._count_retries(difference, analysis)
@@ -462,20 +414,13 @@ EXCUSES: tuple[Excuse, ...] = (
 ALWAYS_IGNORED = tuple(entry for rule in EXCUSES for entry in rule.ignored_effects)
 
 
-def _split_by_column(difference: EffectDifference) -> list[EffectDifference]:
-    """Return one difference for each changed column; the difference itself if it names none."""
-    if not difference.changed:
-        return [difference]
-    return [replace(difference, changed=(name,)) for name in difference.changed]
-
-
 def list_repeated_writes(difference: EffectDifference, analysis: Analysis) -> list[Write]:
     """Return each write of a line to the column that it repeated; none if the difference is about no column."""
     writes = list_column_writes(*analysis.list_effects_of(difference))
     return [write for write in writes if write.name in difference.changed]
 
 
-def _get_name(difference: EffectDifference) -> str:
+def get_difference_name(difference: EffectDifference) -> str:
     """Return the first `table.column` that a difference is about, or else its target."""
     return difference.changed[0] if difference.changed else difference.target
 
@@ -511,46 +456,7 @@ def list_changes(effects: Iterable[OwnedEffect], analysis: Analysis) -> list[Own
     return [owned for owned in seen if not find_bookkeeping_rule(Write(owned.effect), analysis)]
 
 
-def _explain_leftover(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:
-    """Return the rule by which a failed request may leave a cache entry or an effect of its victim, or None."""
-    if owned.effect.action is Action.CACHE:
-        return _find_explaining_rule(owned.effect, analysis)
-    if owned.owner != analysis.victim:
-        return None
-    return find_bookkeeping_rule(Write(owned.effect), analysis) or _find_leftover_rule(owned, analysis)
-
-
-def _list_passed_over(analysis: Analysis) -> list[Effect]:
-    """Return the effects that are not as in the baselines, and for which the comparison reported no difference.
-
-    Those are the handlers' effects, harmless repeats such as a second `PUT`, and extra or missing writes to a cache.
-    """
-    differing = {*map(_locate, analysis.differences), *map(_locate, analysis.excused)}
-    last_effects = {owned.site: owned.effect for owned in analysis.effects}
-    extra = [last_effects[site] for site in analysis.count_surplus() if site.owner is not RELAY]
-    usual = [owned for baseline in analysis.baselines for owned in baseline.effects]
-    absent = [owned.effect for owned in usual if owned.site not in last_effects]
-    return [
-        *analysis.handling.effects,
-        *(effect for effect in extra if effect.action is Action.CACHE or _locate(effect) not in differing),
-        *(effect for effect in absent if effect.action is Action.CACHE),
-    ]
-
-
-def _locate(effect: Effect | EffectDifference | ExcusedEffect) -> tuple[EffectKind, str, str]:
-    """Return the kind and the source lines by which an effect is matched with a difference."""
-    return effect.kind, effect.where, effect.own_line
-
-
-def _find_covering_rule(difference: EffectDifference, analysis: Analysis) -> Excuse | None:
-    return next((rule for rule in EXCUSES if rule.covers(difference, analysis)), None)
-
-
-def _find_explaining_rule(effect: Effect, analysis: Analysis) -> Excuse | None:
-    return next((rule for rule in EXCUSES if rule.explains(effect, analysis)), None)
-
-
-def _find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:
+def find_leftover_rule(owned: OwnedEffect, analysis: Analysis) -> Excuse | None:
     return next((rule for rule in EXCUSES if rule.may_remain(owned, analysis)), None)
 
 

@@ -11,8 +11,9 @@ from typing import NamedTuple
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_accounting.event import ETA, Kind
 from celery_accounting.faults import Fault
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.claims import is_stored, list_places
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.gaps import measure_stretches
 from celery_proof.proof.model.points import CrashPoint, NextEffect, Rival, name_effect
 from celery_proof.proof.model.recording import WEB, OwnedEffect, Owner, list_effects

@@ -14,7 +14,7 @@ from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge import crash_policy, error_policy, late_write_policy, overlap_policy, redelivery_policy
 from celery_proof.proof.judge.continuation import may_claim_lapse
 from celery_proof.proof.judge.doubts import add_doubts
-from celery_proof.proof.judge.excuses import excuse_differences, list_excused
+from celery_proof.proof.judge.excusing import excuse_differences, list_excused
 from celery_proof.proof.judge.handling import separate_handlers
 from celery_proof.proof.judge.held_claims import add_stale_locks, blame_held_locks, blame_long_claim
 from celery_proof.proof.judge.model import Analysis, TrialVerdict

@@ -21,31 +21,29 @@ from typing import NamedTuple
 
 from celery_accounting.event import Kind
 from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.baseline import Baseline
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.model import Analysis
 from celery_proof.proof.judge.uncrashed import UncrashedRequest, UncrashedRequests
-from celery_proof.proof.judge.verdict import analyze, choose_policy, judge_trial
+from celery_proof.proof.judge.verdict import analyze, choose_policy
 from celery_proof.proof.model.declarations import Declarations
 from celery_proof.proof.model.evidence import NO_CRASH, Evidence
-from celery_proof.proof.model.points import BASELINE, CrashPoint
+from celery_proof.proof.model.points import CrashPoint
 from celery_proof.proof.model.recording import list_effects, select_outside_tasks
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
-from celery_proof.proof.observe.baselines import BaselineSearch, RecordedRequest
+from celery_proof.proof.observe.baselines import BaselineSearch, RecordedRequest, judge_baseline, make_unknown_row
 from celery_proof.proof.observe.damage import DamageLog
 from celery_proof.proof.observe.effects import EffectWatcher, suggests_relay
 from celery_proof.proof.observe.postponed import PostponedTasks
 from celery_proof.proof.observe.probe import CONFIRMATION, REMINDER_INTERVAL, Probe, WaitListener
 from celery_proof.proof.observe.refusals import Refusals
-from celery_proof.proof.observe.request_state import wait_for_state
 from celery_proof.proof.observe.sending import LockedOut, Missed, Refused, Unreachable
 from celery_proof.proof.observe.time_limits import TimeLimits
 from celery_proof.proof.observe.trailing import TrailingWork
 from celery_proof.proof.planning import plan_crashes, plan_web_faults
-from comun.config.durations import spoken
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from comun.text import clean
 from experimento.journal.siblings import Siblings
 from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
@@ -268,7 +266,7 @@ class Follower:
             return self._record_uncrashed(judge_baseline(probe, self.postponed), probe)
         if not isinstance(miss, Refused):
             return None
-        request = self._record_uncrashed(_make_unknown_row(miss, probe), probe)
+        request = self._record_uncrashed(make_unknown_row(miss, probe), probe)
         self._refusals.note_refused_request(miss)
         return request
 
@@ -421,7 +419,7 @@ class Follower:
                 may_be_starting = isinstance(exc, Unreachable) and time.monotonic() < deadline
                 if may_be_starting:
                     return None, probe
-                return _make_unknown_row(exc, probe), probe
+                return make_unknown_row(exc, probe), probe
             if finds_siblings:
                 probe.discover_siblings()
             return judge_baseline(probe, self.postponed), probe
@@ -589,58 +587,6 @@ def _wait_for_sites(probe: Probe, sites: set[str], seconds: float) -> set[str]:
 
     probe.wait(list_new_sites, seconds)
     return list_new_sites()
-
-
-def judge_baseline(probe: Probe, postponed: PostponedTasks) -> CrashRow:
-    """Wait for the end of a request that was sent without a fault, and return its row."""
-    began = time.monotonic() - probe.seconds  # leaves out the wait for further siblings
-    try:
-        row = replace(_wait_for_outcome(probe, postponed), request=probe.id)
-    except Refused as exc:  # only such a row lacks an id, which makes the proof suspect a rate limit
-        row = _make_unknown_row(exc, probe)
-    return replace(row, seconds=time.monotonic() - began, sent_at=probe.sent_at)
-
-
-def _wait_for_outcome(probe: Probe, postponed: PostponedTasks) -> CrashRow:
-    """Return the row of a request without a fault. Raises Refused if it has no task and its page shows a refusal."""
-    state = wait_for_state(probe)
-    if probe.is_looping:
-        return _make_looping_row(probe)
-    if probe.is_overdue:
-        return _make_unknown_row(probe.explain_limit(), probe)
-
-    # A reminder that is due tomorrow may be the request's only task. The view's own effects can still be tried.
-    has_no_outcome = state.effects == 0 and not probe.trace.failures
-    is_only_view = probe.has_only_postponed_tasks and not postponed.can_wait_for(probe.postponed_tasks)
-    if is_only_view and not has_no_outcome:
-        return CrashRow(BASELINE, CrashOutcome.ONCE)
-
-    has_no_task = not probe.events
-    lacks_result = has_no_task or has_no_outcome
-    if lacks_result and probe.postponed_tasks:
-        why = _("su resultado puede depender de una tarea programada para después de [require] deadline")
-        return _make_unknown_row(why, probe)
-
-    row = judge_trial(Evidence(NO_CRASH, probe.id, state), usual=None)
-    if has_no_task and probe.reply:
-        probe.reply.check_words()  # a form's error may come with the status of a success
-    if has_no_task and row.outcome is CrashOutcome.ONCE:  # such as an answer from a cache
-        return _make_unknown_row(_("la petición no publicó ninguna tarea nueva"), probe)
-    return row
-
-
-def _make_looping_row(probe: Probe) -> CrashRow:
-    """Return the undecided row of a request whose task comes back without end, as when it waits for a lock."""
-    most_frequent_task, _count = probe.trace.hops.most_common(1)[0]
-    values = {"task": clean(most_frequent_task, 200), "time": spoken(round(probe.seconds))}
-    why = _("«{task}» seguía atascada tras {time}, publicándose una y otra vez", **values)
-    if probe.trace.events(Kind.REJECTED):
-        why = _("«{task}» seguía atascada tras {time}: su mensaje vuelve a la cola una y otra vez", **values)
-    return _make_unknown_row(why, probe)
-
-
-def _make_unknown_row(why: Missed | str, probe: Probe) -> CrashRow:
-    return CrashRow(BASELINE, CrashOutcome.UNKNOWN, why=str(why), sent_at=probe.sent_at)
 
 
 def _identify_web_server(probe: Probe, service_by_process: dict[str, str]) -> str:

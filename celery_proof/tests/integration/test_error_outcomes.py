@@ -8,9 +8,10 @@ from dataclasses import replace
 import pytest
 
 from celery_accounting.faults import Fault
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.baseline import Baseline
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.continuation import Continuation
-from celery_proof.proof.judge.excuses import list_excused
+from celery_proof.proof.judge.excusing import list_excused
 from celery_proof.proof.judge.stored_harms import add_error_doubt
 from celery_proof.proof.judge.verdict import ERROR_POLICY, analyze, judge_trial
 from celery_proof.proof.model.declarations import Declarations

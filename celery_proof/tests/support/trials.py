@@ -4,7 +4,8 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import OWN_VALUE, Action, Effect, EffectKind, Operation, RowChange
 from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.baseline import Baseline
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.model import Analysis
 from celery_proof.proof.judge.verdict import CRASH_POLICY, judge_trial, make_row
 from celery_proof.proof.model.evidence import Crash, Evidence, Observation

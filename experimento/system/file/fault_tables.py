@@ -1,9 +1,9 @@
-"""The `[[fault]]` and `[monitor]` tables of an experiment file: faults as commands, and the monitor under test."""
+"""The `[[fault]]`, `[monitor]` and `[[process]]` tables of an experiment file: what breaks, and what notices it."""
 
 # ruff: noqa: RUF012 - pydantic copies the defaults
 
 import re
-from typing import Annotated, Self
+from typing import Annotated, Literal, Self, get_args
 
 from pydantic import Field, model_validator
 
@@ -11,7 +11,16 @@ from comun.i18n.language import _
 from comun.inputs.typed_file import Scalar, Table
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs.records import NAME, NAME_RULE
-from experimento.system.file.values import Address, Command, ComponentAddress, Count, Expression, Pointer, PositiveTime
+from experimento.system.file.values import (
+    Address,
+    Command,
+    ComponentAddress,
+    Count,
+    Expression,
+    Pointer,
+    PositiveTime,
+    any_case,
+)
 
 COMPONENT = "{component}"  # placeholder for the process or component that a fault breaks
 _CONFIRM_KEYS = ("confirm_url", "confirm_command")
@@ -23,6 +32,8 @@ _ONLY_FOR = {  # key of `[monitor]` → the sources that use it
     "database": ("sql",),
     "sql": ("database",),
 }
+_Part = Literal["main", "child", "group"]
+_Sigterm = Literal["top", "all"]
 
 
 class CommandFault(Table):
@@ -163,3 +174,65 @@ class Monitor(Table):
     def source(self) -> str:
         """The key through which the monitor is read."""
         return next(source for source in _SOURCES if getattr(self, source))
+
+
+class Process(Table):
+    """A target for faults, found by one of `pid_file`, `command`, `unit` and `container`, or run by commands."""
+
+    name: str
+    pid_file: str = ""
+    command: Expression = ""
+    """Regular expression that matches the process's command line."""
+    cwd: str = ""
+    """For `command`: the process's working directory, which tells it from those of other checkouts."""
+    unit: str = ""
+    """Name of a systemd unit."""
+    container: str = ""
+    """Name of a Docker or Podman container."""
+    part: Annotated[_Part, any_case(*get_args(_Part))] = "main"
+    """Target of the fault: the main process, one of its children, or the process and all its descendants."""
+    start: Command = ""
+    """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
+    stop: Command = ""
+    """Shell command that stops it as a deploy does, such as `docker compose stop worker`. It needs no PID here."""
+    kill: Command = ""
+    """Shell command that kills it with all its processes, such as `docker compose kill worker`."""
+    exec: Command = ""
+    """Prefix that runs a program inside it, such as `docker compose exec -T worker`. The broker needs none."""
+    start_timeout: PositiveTime | None = None
+    """Time that a proof allows for `start`. Default: five times the slowest start that it has seen, at least 60 s."""
+    wrapper: Expression = ""
+    """Regular expression that matches the command line of the shell or script above it, which a deploy signals."""
+    grace: PositiveTime = 10.0
+    """Time between a deploy's SIGTERM and its SIGKILL."""
+    sigterm: Annotated[_Sigterm, any_case(*get_args(_Sigterm))] = "top"
+    """Who gets SIGTERM in the proof's deploy: the top process, as in Docker, or all, as in systemd and Heroku."""
+
+    @property
+    def has_commands(self) -> bool:
+        """Whether commands stop, kill and enter it, instead of signals to a PID of this host."""
+        return bool(self.stop or self.kill or self.exec)
+
+    def _check_commands(self) -> None:
+        needed = ("stop", "kill", "start") if self.name == "broker" else ("stop", "kill", "start", "exec")
+        if missing := [key for key in needed if not getattr(self, key).strip()]:
+            message = _("un proceso que se maneja con órdenes necesita {needed}; falta: {missing}",
+                        needed=", ".join(needed), missing=", ".join(missing))  # fmt: skip
+            raise ValueError(message)
+        extra = [key for key in ("pid_file", "command", "unit", "container", "wrapper") if getattr(self, key)]
+        extra += ['part = "child"'] * (self.part == "child") + ['sigterm = "all"'] * (self.sigterm == "all")
+        if extra:
+            raise ValueError(_("con «stop» y «kill», esas órdenes deciden qué proceso recibe cada señal: quite {keys}",
+                               keys=", ".join(extra)))  # fmt: skip
+
+    @model_validator(mode="after")
+    def _is_one(self) -> Process:
+        if self.has_commands:
+            self._check_commands()
+        else:
+            self._one_of("pid_file", "command", "unit", "container")
+        if self.cwd and not self.command:
+            raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
+        if not NAME.fullmatch(self.name):
+            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
+        return self

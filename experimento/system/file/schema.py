@@ -9,24 +9,21 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated, Any, Literal, get_args
 
-from pydantic import AfterValidator, ConfigDict, Field, ValidationInfo, field_validator, model_validator
+from pydantic import AfterValidator, ConfigDict, Field, field_validator, model_validator
 
-from celery_accounting.effects.record import EffectKind
-from celery_accounting.faults import EVERY_TIME, Fault
 from comun import run_names
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
-from experimento.causes.catalogue import DIAGNOSES
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.stats import outage, requirements
-from experimento.system.file.fault_tables import CommandFault, Monitor
+from experimento.system.file.accept_table import Accept, spell_effects
+from experimento.system.file.fault_tables import CommandFault, Monitor, Process
 from experimento.system.file.http_tables import PLACEHOLDER, HttpRequest, Setup
 from experimento.system.file.values import (
     Address,
@@ -49,7 +46,6 @@ from experimento.system.file.values import (
 
 MARK = "{id}"  # placeholder for the request id in requests and witness queries
 PREPARED = "prepared"  # the name of the placeholder for what `[put] prepare` prints
-ANY_CRASH = "*"  # in the `before` of an `[[accept]]` table
 DEFAULT_BROKER = "${BROKER_URL:-redis://127.0.0.1:6379/0}"
 NEEDS_REQUESTS = N_("{requirement} habla de peticiones, y el archivo no tiene [put] con que hacerlas")
 WITNESS_KINDS = ("command", "file", "sql", "redis", "url", "ledger", "result_backend")
@@ -59,56 +55,18 @@ _ONLY_FOR = {  # key of a witness → the kinds that use it
     "table": ("result_backend",),
 }
 _NO_LETTER = re.compile(r"[^a-z]+")  # characters that a hop name in a requirement cannot contain
-_LINE = re.compile(r"\.py:\d+$")
 
 
 _Arrivals = Literal["constant", "poisson"]
 _Connections = Literal["keep", "replace"]
-_Part = Literal["main", "child", "group"]
-_Sigterm = Literal["top", "all"]
-_Harm = Literal["lost", "failed", "effect_twice"]
-_Kind = Literal[
-    "lost",
-    "failed",
-    "repeated",
-    "expired",
-    "batch",
-    "swallowed",
-    "skipped",
-    "stuck",
-    "half_done",
-    "unretried",
-    "ran_twice",
-    "undecided",
-    "only_reads",
-    "delayed",
-]
-_Severity = Literal["high", "low"]
 
 
-def _spell_effects(effects: tuple[str, ...], *, with_unseen: bool = False) -> tuple[str, ...]:
-    kinds = [kind.value for kind in EffectKind if kind.is_seen or with_unseen]
-    spelled = []
-    for effect in effects:
-        kind, *target = effect.split() or [""]
-        if kind.lower() not in kinds or _LINE.search(effect.strip()):
-            raise ValueError(_("«{effect}» debe ser una clase de efecto ({kinds}), sola o con su destino, como "
-                               "«sql shop_order»; nunca una línea, que cambia de sitio",
-                               effect=effect, kinds=", ".join(kinds)))  # fmt: skip
-        spelled.append(" ".join([kind.lower(), *target]))
-    return tuple(spelled)
-
-
-def _spell_gaps(effects: tuple[str, ...]) -> tuple[str, ...]:
-    return effects if effects == (ANY_CRASH,) else _spell_effects(effects, with_unseen=True)
-
-
-Effects = Annotated[tuple[str, ...], AfterValidator(_spell_effects)]
+Effects = Annotated[tuple[str, ...], AfterValidator(spell_effects)]
 Treatment = Literal["payment", "bookkeeping", "work"]
 
 
 def _spell_treatments(treatments: dict[str, Treatment]) -> dict[str, Treatment]:
-    return {_spell_effects((effect,))[0]: treatment for effect, treatment in treatments.items()}
+    return {spell_effects((effect,))[0]: treatment for effect, treatment in treatments.items()}
 
 
 class Application(Table):
@@ -371,158 +329,6 @@ class Load(Table):
     timeout: PositiveTime | None = None
     settle: Time | None = None
     maintenance: tuple[Window, ...] | None = None
-
-
-class Process(Table):
-    """A target for faults, found by one of `pid_file`, `command`, `unit` and `container`, or run by commands."""
-
-    name: str
-    pid_file: str = ""
-    command: Expression = ""
-    """Regular expression that matches the process's command line."""
-    cwd: str = ""
-    """For `command`: the process's working directory, which tells it from those of other checkouts."""
-    unit: str = ""
-    """Name of a systemd unit."""
-    container: str = ""
-    """Name of a Docker or Podman container."""
-    part: Annotated[_Part, any_case(*get_args(_Part))] = "main"
-    """Target of the fault: the main process, one of its children, or the process and all its descendants."""
-    start: Command = ""
-    """Shell command that restarts the process after a fault; needed unless a supervisor restarts it."""
-    stop: Command = ""
-    """Shell command that stops it as a deploy does, such as `docker compose stop worker`. It needs no PID here."""
-    kill: Command = ""
-    """Shell command that kills it with all its processes, such as `docker compose kill worker`."""
-    exec: Command = ""
-    """Prefix that runs a program inside it, such as `docker compose exec -T worker`. The broker needs none."""
-    start_timeout: PositiveTime | None = None
-    """Time that a proof allows for `start`. Default: five times the slowest start that it has seen, at least 60 s."""
-    wrapper: Expression = ""
-    """Regular expression that matches the command line of the shell or script above it, which a deploy signals."""
-    grace: PositiveTime = 10.0
-    """Time between a deploy's SIGTERM and its SIGKILL."""
-    sigterm: Annotated[_Sigterm, any_case(*get_args(_Sigterm))] = "top"
-    """Who gets SIGTERM in the proof's deploy: the top process, as in Docker, or all, as in systemd and Heroku."""
-
-    @property
-    def has_commands(self) -> bool:
-        """Whether commands stop, kill and enter it, instead of signals to a PID of this host."""
-        return bool(self.stop or self.kill or self.exec)
-
-    def _check_commands(self) -> None:
-        needed = ("stop", "kill", "start") if self.name == "broker" else ("stop", "kill", "start", "exec")
-        if missing := [key for key in needed if not getattr(self, key).strip()]:
-            message = _("un proceso que se maneja con órdenes necesita {needed}; falta: {missing}",
-                        needed=", ".join(needed), missing=", ".join(missing))  # fmt: skip
-            raise ValueError(message)
-        extra = [key for key in ("pid_file", "command", "unit", "container", "wrapper") if getattr(self, key)]
-        extra += ['part = "child"'] * (self.part == "child") + ['sigterm = "all"'] * (self.sigterm == "all")
-        if extra:
-            raise ValueError(_("con «stop» y «kill», esas órdenes deciden qué proceso recibe cada señal: quite {keys}",
-                               keys=", ".join(extra)))  # fmt: skip
-
-    @model_validator(mode="after")
-    def _is_one(self) -> Process:
-        if self.has_commands:
-            self._check_commands()
-        else:
-            self._one_of("pid_file", "command", "unit", "container")
-        if self.cwd and not self.command:
-            raise ValueError(_("«{one}» necesita «{other}»", one="cwd", other="command"))
-        if not NAME.fullmatch(self.name):
-            raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
-        return self
-
-
-class Accept(Table):
-    """A harm or a risk that stays in the report of `diagnose`, and no longer fails it."""
-
-    task: str = ""
-    """A task's full name, or the `name` of the web server's `[[process]]`. Required without `risk`."""
-    outcome: Annotated[_Harm | None, any_case(*get_args(_Harm))] = None
-    """`lost`, `failed` or `effect_twice`. Required without `kind` or `risk`."""
-    reason: str
-    """Why it is acceptable. It must not be empty."""
-    kind: Annotated[_Kind | None, any_case(*get_args(_Kind))] = None
-    """Limits it to one kind of harm, such as `stuck` or `undecided`. It then covers only the effects that it lists."""
-    severity: Annotated[_Severity | None, any_case(*get_args(_Severity))] = None
-    """The highest severity that it covers: `high` or `low`."""
-    risk: str = ""
-    """The code of a cause, such as `early_ack`. It covers that risk and its harm; with `kind`, only that harm."""
-    tasks: tuple[str, ...] = ()
-    """Limits `risk` to these tasks."""
-    detail: str = ""
-    """Limits a `risk` that concerns no task to one setting or queue, as `accept` names it."""
-    effects: tuple[str, ...] = ()
-    """The effects that it covers, each as a kind (`mail`) or a kind and a target (`sql shop_order`). Default: one."""
-    before: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
-    """Limits it to the crashes just before these effects, or `["*"]` for any. It then adds up with no other table."""
-    changes: tuple[str, ...] = ()
-    """Limits a repeated SQL write to these columns (`shop_order.note`), or to extra rows in these tables."""
-    errors: Annotated[tuple[str, ...], AfterValidator(_spell_gaps)] = ()
-    """Makes it cover the errors of these effects, or `["*"]` for any, and no crash. It adds up with no other table."""
-    overlaps: bool = False
-    """Makes it cover two runs at once, and no crash or error."""
-    faults: tuple[str, ...] = ()
-    """Limits `errors` to these ways of failing, such as `answer_lost` or `refused_every_time`."""
-
-    @model_validator(mode="after")
-    def _has_one_kind_of_fault(self) -> Accept:
-        if self.before and self.errors:
-            raise ValueError(_("«before» es para caídas y «errors» para errores: escriba una tabla para cada uno"))
-        if self.faults and not self.errors:
-            raise ValueError(_("«{one}» necesita «{other}»", one="faults", other="errors"))
-        if self.overlaps and self.errors:
-            raise ValueError(_("«overlaps» es para solapes y «errors» para errores: escriba una tabla para cada uno"))
-        return self
-
-    @model_validator(mode="after")
-    def _names_a_harm_or_a_risk(self) -> Accept:
-        if self.risk:
-            for key in ("outcome", "effects", "before", "changes", "errors", "overlaps"):
-                if getattr(self, key):
-                    raise ValueError(_("una tabla con «risk» no admite «{key}»", key=key))
-            if "tasks" in self.model_fields_set and not self.tasks:
-                raise ValueError(_("«tasks» está vacía: nombre alguna tarea, o quite la clave para aceptarlas todas"))
-        elif self.tasks or self.detail:
-            raise ValueError(_("«{one}» necesita «{other}»", one="tasks" if self.tasks else "detail", other="risk"))
-        elif not (self.task and (self.outcome or self.kind)):
-            raise ValueError(_("una tabla sin «risk» necesita «task», y «outcome» o «kind»"))
-        return self
-
-    @field_validator("effects")
-    @classmethod
-    def _spell_own_effects(cls, effects: tuple[str, ...], info: ValidationInfo) -> tuple[str, ...]:
-        return _spell_effects(effects, with_unseen=bool(info.data.get("kind")))
-
-    @field_validator("faults")
-    @classmethod
-    def _spell_faults(cls, texts: tuple[str, ...]) -> tuple[str, ...]:
-        codes = tuple(text.strip().lower() for text in texts)
-        known = [fault.value for fault in Fault]
-        if not codes or any(code.removesuffix(EVERY_TIME) not in known for code in codes):
-            message = _(
-                "escriba algunos de estos, con o sin «{suffix}»: {codes}", suffix=EVERY_TIME, codes=", ".join(known)
-            )
-            raise ValueError(message)
-        return codes
-
-    @field_validator("risk")
-    @classmethod
-    def _is_a_cause(cls, text: str) -> str:
-        code = text.strip().lower()
-        if code not in DIAGNOSES:
-            (nearest,) = get_close_matches(code, DIAGNOSES, n=1, cutoff=0)
-            raise ValueError(_("no es el código de una causa; el más parecido es «{nearest}»", nearest=nearest))
-        return code
-
-    @field_validator("task", "reason")
-    @classmethod
-    def _is_written(cls, text: str) -> str:
-        if not text.strip():
-            raise ValueError(_("no puede quedar en blanco"))
-        return text.strip()
 
 
 class Require(Table):

@@ -16,7 +16,7 @@ from experimento.faults.target import list_faults
 from experimento.journal.containers import Container, ContainerProcess
 from experimento.processes.find import require_instance
 from experimento.system import containers
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from tests.support import compose
 from tests.support.waiting import wait_until
 

@@ -4,8 +4,9 @@ import pytest
 
 from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.request import ObservedRequest
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.evidence import NO_CRASH, Observation
 from celery_proof.tests.support.trials import call, insert
 

@@ -39,7 +39,7 @@ def refuse():
 )
 def test_an_undecided_request_keeps_its_time_and_its_id(follower, monkeypatch, postponed, reply, request_id):
     state = RequestState([], Ending(Outcome.DONE))
-    monkeypatch.setattr("celery_proof.proof.observe.follower.wait_for_state", lambda _probe: state)
+    monkeypatch.setattr("celery_proof.proof.observe.baselines.wait_for_state", lambda _probe: state)
     monkeypatch.setattr(Probe, "postponed_tasks", postponed)
     with follower.make_probe() as probe:
         probe.sent_at = time.time()

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from celery_accounting.effects.record import Action
+from celery_proof.proof.compare.flaws import list_failing_calls
 from celery_proof.proof.judge.stored_harms import list_hidden_doubts, list_row_harms
 from celery_proof.proof.judge.verdict import judge_trial
 from celery_proof.proof.model.declarations import Declarations
@@ -120,4 +121,4 @@ def test_a_delete_that_never_succeeds_is_reported_like_any_other_write(ended_cal
     observation = replace(usual.last.observation, operations=[start._replace(has_ended=False), *ends])
     usual = replace(usual, baselines=[replace(usual.last, observation=observation)] * 2)
 
-    assert [failing.target for failing in usual.list_failing_calls()] == [DELETE.target] * is_failing
+    assert [failing.target for failing in list_failing_calls(usual)] == [DELETE.target] * is_failing

@@ -7,7 +7,7 @@ import pytest
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Operation
 from celery_accounting.faults import Fault
-from celery_proof.proof.compare.usual import Baseline
+from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.judge.continuation import Remainder, choose_claim_wait, find_dated_claim, measure_claims
 from celery_proof.proof.judge.verdict import CRASH_POLICY, analyze, judge_trial
 from celery_proof.proof.model.points import NextEffect

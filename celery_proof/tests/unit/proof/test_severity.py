@@ -8,7 +8,8 @@ from celery_accounting.effects.parts import FAILURE
 from celery_accounting.effects.record import WORKER_LOST_RUN, Action, Operation
 from celery_accounting.event import Event
 from celery_accounting.faults import Fault, FaultEvent, FaultEventKind
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.baseline import Baseline
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.gaps import GapFinder
 from celery_proof.proof.judge.held_claims import blame_held_locks
 from celery_proof.proof.judge.model import TrialVerdict

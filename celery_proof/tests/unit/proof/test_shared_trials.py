@@ -6,7 +6,8 @@ import pytest
 
 from celery_accounting.effects.record import Operation
 from celery_accounting.event import Event
-from celery_proof.proof.compare.usual import Baseline, UsualRequest
+from celery_proof.proof.compare.baseline import Baseline
+from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.evidence import Crash, Evidence, Observation, Overlap
 from celery_proof.proof.model.points import CrashPoint, NextEffect, Rival
 from celery_proof.proof.model.row import SecondRun

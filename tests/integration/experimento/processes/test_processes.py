@@ -24,7 +24,7 @@ from experimento.faults.sandbox import Sandbox
 from experimento.judgement.masking import NOTHING
 from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from tests.support.forks import Fork
 from tests.support.waiting import is_gone, wait_until
 

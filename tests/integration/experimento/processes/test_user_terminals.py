@@ -17,7 +17,7 @@ from experimento.processes.spared import NamesProtectedProcess
 from experimento.supervision import rollback
 from experimento.supervision.protection import signal_process
 from experimento.supervision.terminals import parse_shell_call
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from experimento.system.reading import parse_system
 from tests.support.waiting import is_gone, wait_until
 

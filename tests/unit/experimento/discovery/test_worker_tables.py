@@ -24,7 +24,7 @@ from experimento.processes.ancestors import loops_over_celery
 from experimento.processes.describe import describe_worker
 from experimento.processes.machine import LocalProcess
 from experimento.processes.pids import find_top_pid
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from tests.support.waiting import free_port, wait_until
 
 

@@ -12,7 +12,7 @@ from comun.errors import SuiteError
 from experimento.faults.actions import inject
 from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
-from experimento.system.file.schema import Process
+from experimento.system.file.fault_tables import Process
 from tests.support.waiting import missing, wait_until
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs PID namespaces")
