@@ -91,7 +91,7 @@ def store(text: str) -> str:
         or parts.fragment
         or "@" in parts.query
         or not re.fullmatch(r"/?\d*", parts.path)
-        or not _has_known_options(text)
+        or (parts.query and not _has_known_options(text))
     ):
         raise ValueError(
             _(
@@ -104,7 +104,7 @@ def store(text: str) -> str:
 
 def _has_known_options(text: str) -> bool:
     """Return whether redis-py accepts the URL's query options. Does not connect."""
-    import redis  # noqa: PLC0415 takes 0.1 s, so import it only for Redis URLs
+    import redis  # noqa: PLC0415 takes 0.1 s, so import it only for a URL with options
 
     try:
         redis.Redis.from_url(text).connection_pool.make_connection()
