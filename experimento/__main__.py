@@ -99,7 +99,7 @@ SUITE_COMMANDS = (
 
 
 class Commands(localized.Group):
-    """A click group that imports each command's module on first use, because scipy is slow to import."""
+    """A click group that imports only the module of the command that is asked for."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(COMMANDS)

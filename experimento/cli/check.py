@@ -112,14 +112,15 @@ def command(
     file = file or experiment
     if nagios and liveness:
         raise click.UsageError(_("--nagios y --liveness no pueden ir juntas"))
-    has_targets = names or nagios or liveness or _has_targets(file)
+    asks_for_targets = names or nagios or liveness
+    has_targets = asks_for_targets or _has_targets(file)
     if has_targets or env_files.is_about_suite(file):
         apply_env_files()
     if not has_targets:
         from experimento.cli.check_experiment import check_experiment
 
         return check_experiment(file, wait)
-    if _is_experiment(file):
+    if asks_for_targets and _is_experiment(file):
         raise ConfigurationError(
             _(
                 "{file} es un experimento, no un archivo de destinos. Pruébelo sin nombres, --nagios ni --liveness.",
