@@ -1,10 +1,8 @@
 """Poll an application's journals, broker and witnesses, in that order, until the account is stable."""
 
-import gc
 import socket
 import time
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -22,6 +20,7 @@ from experimento.account.sampling import Answers, judge_by_sample
 from experimento.account.structure import DeclaredTask, check_declared_tasks
 from experimento.account.surplus import describe_double_schedules, set_aside_copies
 from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.garbage import pause_garbage_collection
 from experimento.journal.containers import Container
 from experimento.journal.lazy import get_loaded
 from experimento.journal.reader import Journals
@@ -136,19 +135,7 @@ def _has_done_without_end(account: Account, journals: Journals) -> bool:
     return is_unseen or any(find_request(task_id, account.sample) in done for task_id in pending)
 
 
-@contextmanager
-def _pause_garbage_collection() -> Iterator[None]:
-    """Pause the garbage collector, which would scan all tasks again and again while they are being built."""
-    was_enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if was_enabled:
-            gc.enable()
-
-
-@_pause_garbage_collection()
+@pause_garbage_collection()
 def take_account(
     journals: Journals, asked: AccountQuery, reading: Callable[[int], object] = lambda _read: None
 ) -> Account:

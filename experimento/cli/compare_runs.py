@@ -31,6 +31,7 @@ from experimento.comparison.statements import find_inject_command
 from experimento.comparison.two_runs import Change, find_undecided
 from experimento.exits import Exit
 from experimento.faults.catalogue import build_suite_faults
+from experimento.garbage import pause_garbage_collection
 from experimento.judgement.accounting import account_for_checks
 from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
@@ -45,6 +46,7 @@ _PAGE = "compare.html"
 PageRenderer = Callable[[Sequence[JudgedSides]], str]
 
 
+@pause_garbage_collection()
 def compare_runs(
     *,
     runs: tuple[Path, ...],

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from statistics import fmean
 
 from comun.i18n.language import _
@@ -13,7 +14,7 @@ from experimento.comparison.two_runs import Figure
 from experimento.exits import Exit
 from experimento.judgement.fault_signs import excuse_unseen_misses, is_unseen, list_signs
 from experimento.judgement.masking import INSTANT, list_active_faults
-from experimento.judgement.measures import Measures, measure_run
+from experimento.judgement.measures import Measures
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.summary import summarize
 from experimento.judgement.wording import HEADLINES
@@ -32,7 +33,7 @@ _BUILT_IN_FAULT = re.compile(r"nothing|broker-\w+|.+-(?:kill|pause|restart|deplo
 _NOTABLE_FALL = 0.01  # of the share of good requests
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class JudgedRun:
     """A run with its verdicts."""
 
@@ -62,7 +63,7 @@ class JudgedRun:
             return self.fault["injected"], self.fault["undone"]
         return None
 
-    @property
+    @cached_property
     def holds(self) -> list[int]:
         """The microseconds for which the tool kept each injection; 0 for one that has no duration, such as a kill."""
         injection = self.run.injection
@@ -216,7 +217,7 @@ def pick_worst_run(runs: Side) -> JudgedRun:
 
 def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -> JudgedRun:
     run = compared.run
-    measures = measure_run(run)
+    measures = compared.measures
     summary = summarize(run, read_requirements(run))
     results = {result["text"]: result for result in summary["requirements"]}
     borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, measures)]

@@ -2,12 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from pathlib import Path
 from typing import NotRequired, TypedDict
 
 from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import Figure, compare_two_runs
-from experimento.judgement.measures import measure_run
+from experimento.judgement.measures import Measures, measure_run
 from experimento.runs import records
 from experimento.runs.run_folder import Run, read_run
 from experimento.runs.validation import Integer, Text
@@ -35,12 +36,16 @@ class _StoredFaults(TypedDict):
     faults: list[StoredFault]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class ComparedRun:
     """A run on one side of a comparison."""
 
     run: Run
     fault: StoredFault | None  # None unless `faults run` made it
+
+    @cached_property
+    def measures(self) -> Measures:
+        return measure_run(self.run)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,8 +73,8 @@ def compare_folders(fault_name: str, before: Sequence[Path], after: Sequence[Pat
     """Read and compare one run a side, or several. Raises UnreadableRun."""
     runs_before = [_read_compared_run(folder) for folder in before]
     runs_after = [_read_compared_run(folder) for folder in after]
-    first = [measure_run(compared.run) for compared in runs_before]
-    second = [measure_run(compared.run) for compared in runs_after]
+    first = [compared.measures for compared in runs_before]
+    second = [compared.measures for compared in runs_after]
     figures = compare_two_runs(first[0], second[0]) if len(first) == 1 else compare_runs(first, second)
     return RunComparison(fault_name, runs_before, runs_after, figures)
 

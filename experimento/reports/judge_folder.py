@@ -13,6 +13,7 @@ from comun.inputs.text_reader import TooLarge
 from comun.reasons import reason
 from comun.text import clean
 from experimento.exits import Exit
+from experimento.garbage import pause_garbage_collection
 from experimento.judgement.models import Summary
 from experimento.judgement.summary import summarize
 from experimento.judgement.wording import HEADLINES
@@ -49,6 +50,7 @@ def read_requirements(run: Run) -> tuple[Requirement, ...]:
     )
 
 
+@pause_garbage_collection()
 def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: DeclaredOutage | None = None) -> Summary:
     """Judge the run in `folder`, and write `summary.json` and `report.html` there.
 

@@ -23,7 +23,7 @@ _PER_SLOT = 8  # least mean requests in a column, so that its height shows the r
 
 def build_timelines(runs: Sequence[tuple[Run, FaultSpan | None]]) -> list[Mapping[str, Any]]:
     """Return a chart for each run, all on the same axes. A run needs a request, and comes with its fault, if known."""
-    whole_runs = [replace(run, plan={**run.plan, "maintenance": ()}) for run, _fault in runs]
+    whole_runs = [replace(run, plan={**run.plan, "maintenance": ()}) if run.windows else run for run, _fault in runs]
     measured = [measure_run(run) for run in whole_runs]
     span = max(1, *(int(np.ptp(measures.intended)) for measures in measured))
     columns = _count_columns(whole_runs, span)

@@ -7,7 +7,7 @@ from contextlib import closing, contextmanager
 from functools import partial
 from itertools import starmap
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 from comun import files, formats
 from comun.errors import SuiteError
@@ -37,8 +37,7 @@ class Trail(NamedTuple):
     @property
     def complete(self) -> tuple[int, ...] | None:
         """The timestamps if every hop has one, else None."""
-        known = tuple(time for time in self.times if time is not None)
-        return known if len(known) == len(self.times) else None
+        return None if None in self.times else cast("tuple[int, ...]", self.times)
 
 
 class EndBounds(NamedTuple):
@@ -175,13 +174,13 @@ def _read_by_id[T](run: Path, parse: Callable[[str], tuple[str, T]]) -> dict[str
 
 
 def _parse_end(line: str) -> tuple[str, EndBounds | None]:
-    fields = validate(json.loads(line), TrailLine)
+    fields = validate(records.decode_line(line), TrailLine)
     bounds = fields.get("ended")
     return fields["id"], EndBounds(bounds["earliest"], bounds["latest"]) if bounds else None
 
 
 def _parse_line(hops: int, line: str) -> tuple[str, Trail]:
-    fields = validate(json.loads(line), TrailLine)
+    fields = validate(records.decode_line(line), TrailLine)
     status = fields["status"]
     times = tuple(fields["trail"])
     if len(times) != hops:
