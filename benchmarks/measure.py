@@ -1,6 +1,7 @@
 """Measure one contestant: warm-up, idle latency, and throughput and resource use under load."""
 
 import http.client
+import random
 import time
 from dataclasses import dataclass
 
@@ -13,7 +14,7 @@ from benchmarks.status_file import StatusFile
 START_LIMIT = 60.0  # seconds until the first 200
 DRAIN_LIMIT = 300.0  # seconds for the backlog once the load has stopped
 WARM_UP = 20  # requests before anything is measured
-IDLE_PAUSE = 0.05  # seconds between single requests, so that each finds the system at rest
+IDLE_PAUSES = (0.05, 0.25)  # seconds between single requests; they vary, so that no timer is always met or missed
 
 
 @dataclass(frozen=True)
@@ -64,8 +65,9 @@ class Measured:
         """Time single requests, one at a time: milliseconds to the answer, and to the status line if there is one."""
         to_answer: list[float] = []
         to_line: list[float] = []
+        rng = random.Random(0)
         for _ in range(samples):
-            time.sleep(IDLE_PAUSE)
+            time.sleep(rng.uniform(*IDLE_PAUSES))
             size = self.file.size() if self.file else 0
             start = time.perf_counter()
             self.get()
