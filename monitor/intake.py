@@ -36,7 +36,6 @@ LINGER = 0.25  # maximum seconds to wait for a fuller batch while any queue has 
 POLL_INTERVAL = 0.005  # seconds between polls of busy queues or a crowded outbox
 REST = 0.003  # seconds of pause after a message, for each check in it
 LONGEST_REST = 0.1  # maximum seconds of that pause
-HEAD_START = 0.0003  # seconds for the HTTP response to reach the client before workers compete for CPU
 PLACEHOLDER_CHECK = Check(new_id(0, 0), None, (0,))  # placeholder for a request refused because the clock is wrong
 
 
@@ -107,7 +106,6 @@ class Publisher(Loop):
     def _publish(self) -> None:
         if not self.pending:  # an earlier wake-up already sent them
             return
-        sleep_safely(HEAD_START)
         with suppress(StoreUnavailable):  # sending has its own retries
             self._wait_for_fuller_batch()
         batch_size = min(BATCH, len(self.pending))

@@ -20,7 +20,7 @@ from comun.messaging.bus import Bus
 from comun.messaging.queues import RedisQueues
 from comun.store import UNNUMBERED, Write
 from comun.store.outbox import Outbox
-from monitor.intake import HEAD_START, THROTTLE_THRESHOLD, InFlight, Intake, Publisher
+from monitor.intake import THROTTLE_THRESHOLD, InFlight, Intake, Publisher
 from observatorio.counters.buffer import Tally
 from observatorio.counters.call_center import CounterStore
 from tests.support.broker_process import BrokerProcess
@@ -359,7 +359,7 @@ def test_a_message_is_followed_by_a_rest_by_its_size_unless_the_next_is_full(
     publisher = publisher_among_others(bus, linger=0.0)
     publisher.pending += made(checks)
     publisher._publish()
-    assert [seconds for who, seconds in slept if who == threading.get_ident()] == pytest.approx([HEAD_START, *rests])
+    assert [seconds for who, seconds in slept if who == threading.get_ident()] == pytest.approx(rests)
 
 
 def test_nothing_is_held_back_for_long(bus: Bus, broker_process: BrokerProcess) -> None:
