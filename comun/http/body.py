@@ -148,11 +148,11 @@ def to_utf8(body: bytes, content_type: str, *, is_partial: bool = False) -> byte
     Valid UTF-8 takes precedence over a declared charset, which is often just a server default. A body that
     `is_partial` may end within a character.
     """
+    if b"\0" not in body and b"\x1b" not in body and _is_utf8(body, is_partial):
+        return body.removeprefix(codecs.BOM_UTF8)
     marked_codec, mark_length = detect_encoding(body)
     if mark_length:
         return body[mark_length:].decode(marked_codec, "replace").encode()
-    if b"\0" not in body and b"\x1b" not in body and _is_utf8(body, is_partial):
-        return body
     declared = _CHARSET.search(content_type)
     codec = (_find_codec(declared[1]) if declared else None) or _sniff_codec(body, content_type.lower())
     with suppress(LookupError, UnicodeError):
