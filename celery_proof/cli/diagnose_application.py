@@ -23,6 +23,7 @@ from celery_proof.diagnosis.stopped import list_stopped_processes
 from celery_proof.diagnosis.stored_proof import StoredProof, hash_trial_keys, write_proof
 from celery_proof.diagnosis.unmatched import SeenEffects
 from celery_proof.processes.agents import check_agents
+from celery_proof.processes.services import runs_old_code
 from celery_proof.proof import under_load
 from celery_proof.proof.model.severity import Severity
 from celery_proof.proof.results import ProofRequest, ProofResults
@@ -35,7 +36,6 @@ from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.cli.vary_offer import offer_to_vary
 from experimento.discovery.repetition import warn_of_fixed_addresses
 from experimento.exits import Exit
-from experimento.journal.loaded_files import runs_old_code
 from experimento.journal.workers import Worker
 from experimento.output.terminal import echo
 from experimento.system.file.schema import Application

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import IO
 
 from celery_accounting.settings import EFFECTS_VARIABLE, PAUSES_VARIABLE
+from celery_proof.processes.services import list_workers
 from celery_proof.processes.start_output import StartOutput, find_logs
 from celery_proof.processes.startup import START_MARGIN, SURVIVAL, Launch, Startup, describe_exit, describe_failure
 from comun.errors import SuiteError
@@ -18,7 +19,7 @@ from comun.i18n.language import _
 from comun.shell import start_command
 from experimento.journal.worker_records import read_workers
 from experimento.processes.find import describe_shared_container, find_instances, require_instance
-from experimento.processes.instance import BROKER, Instance, list_workers
+from experimento.processes.instance import BROKER, Instance
 from experimento.processes.restart_plan import Restart, plan_restart
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import rollback

@@ -1,15 +1,24 @@
-"""Find the services: the processes other than workers that may have effects, such as a web server or a relay."""
+"""Tell the roles of an application's processes apart: workers, beat, the broker and services.
+
+A service is any other process that may have effects, such as a web server or a relay.
+"""
 
 import socket
+from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import psutil
 
 from celery_accounting.settings import PAUSES_VARIABLE
+from comun.errors import SuiteError
+from comun.i18n.language import _
+from experimento.journal.loaded_files import list_loaded_files
 from experimento.journal.worker_records import read_beats, read_publishers
+from experimento.journal.workers import Worker
 from experimento.processes.find import find_instances, list_application_tables
-from experimento.processes.instance import Instance
+from experimento.processes.instance import BROKER, Instance
 from experimento.processes.local import LocalInstance
 from experimento.system.reading import System
 
@@ -76,3 +85,29 @@ def _loads_agent(instance: Instance) -> bool:
     with suppress(psutil.Error):
         return any("python" in member.exe().lower() for member in instance.tree)
     return False
+
+
+def check_single_broker(system: System) -> None:
+    """Raise SuiteError if several processes match the broker's table. The others may belong to someone else."""
+    if len(find_instances(system, BROKER)) > 1:
+        raise SuiteError(_("varios procesos coinciden con el [[process]] del broker"))
+
+
+def list_workers(instances: Iterable[Instance]) -> list[Worker]:
+    """Return the Celery workers of all these instances."""
+    return [worker for instance in instances for worker in instance.workers]
+
+
+def list_beat_processes(folders: Iterable[Path]) -> frozenset[str]:
+    """Return the ids that the beat processes have in the journals."""
+    return frozenset(beat.process for beat in read_beats(folders))
+
+
+def runs_old_code(workers: Iterable[Worker], folders: Iterable[Path]) -> bool:
+    """Return whether one of those files, if it is on this machine, has changed since some worker started."""
+    times = []
+    for path in list_loaded_files(folders):
+        with suppress(OSError, ValueError):
+            times.append(Path(path).stat().st_mtime)
+    edited_at = max(times, default=0.0)
+    return any(worker.started < edited_at for worker in workers)

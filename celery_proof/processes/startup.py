@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import IO, NamedTuple
 
 from celery_accounting.settings import PAUSES_VARIABLE
-from celery_proof.processes.services import RELAY_PROCESS, is_serving
+from celery_proof.processes.services import RELAY_PROCESS, is_serving, list_workers
 from celery_proof.processes.start_output import StartOutput
 from comun.config.durations import spoken
 from comun.errors import StoreUnavailable
@@ -15,7 +15,7 @@ from comun.i18n.language import _
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import Worker
 from experimento.processes.find import find_instances
-from experimento.processes.instance import BROKER, Instance, is_broker_up, list_workers
+from experimento.processes.instance import BROKER, Instance, is_broker_up
 from experimento.processes.restart_plan import Restart
 from experimento.processes.waiting import wait_until
 from experimento.supervision import redis_settings

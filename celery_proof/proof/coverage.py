@@ -6,7 +6,7 @@ from dataclasses import replace
 import click
 
 from celery_accounting.effects.record import Effect, EffectKind
-from celery_proof.processes.services import find_services
+from celery_proof.processes.services import find_services, list_workers
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.occasion import can_be_high
 from celery_proof.proof.model.points import CrashPoint, name_effect
@@ -17,7 +17,6 @@ from comun.i18n.language import _
 from comun.text import clean
 from experimento.causes.model import Fact
 from experimento.causes.trials import Trial
-from experimento.processes.instance import list_workers
 from experimento.system.file.scaffold import format_toml_value
 from experimento.system.reading import System
 

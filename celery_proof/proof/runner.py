@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from celery_proof.processes.restarter import Restarter
-from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, is_serving
+from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, is_serving, list_workers
 from celery_proof.proof import under_load
 from celery_proof.proof.inject.pauses import publish_named_effects
 from celery_proof.proof.observe.follower import Follower
@@ -28,7 +28,6 @@ from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import GrowingLine, echo
 from experimento.processes.find import find_instances, list_application_tables
-from experimento.processes.instance import list_workers
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import fault_history, rollback
 from experimento.supervision.fault_events import lock_faults

@@ -4,7 +4,7 @@ import time
 
 from celery_proof.processes.agents import check_agents
 from celery_proof.processes.restarter import Restarter
-from celery_proof.processes.services import find_services, has_pauses_enabled
+from celery_proof.processes.services import find_services, has_pauses_enabled, runs_old_code
 from celery_proof.proof.controls import recheck_values, revise_damage
 from celery_proof.proof.coverage import list_service_names, note_trailing_effects, record_plan, select_points
 from celery_proof.proof.estimate import Forecast, describe_countdowns, warn_of_claim
@@ -25,7 +25,6 @@ from celery_proof.proof.wording import suggest_ignoring
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.causes.model import Fact
-from experimento.journal.loaded_files import runs_old_code
 from experimento.output.terminal import GrowingLine, echo
 
 

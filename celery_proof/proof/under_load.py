@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from celery_proof.processes.services import check_single_broker
 from celery_proof.proof.inject.crasher import LoadSetup, WorkerTable
 from celery_proof.proof.inject.kinds import load_crasher
 from celery_proof.proof.model.row import CrashRow, merge_findings
@@ -24,7 +25,7 @@ from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
 from experimento.judgement.masking import NOTHING
-from experimento.processes.find import check_single_broker, is_table_running, require_instance
+from experimento.processes.find import is_table_running, require_instance
 from experimento.processes.pids import list_process_tree
 from experimento.system.reading import System
 

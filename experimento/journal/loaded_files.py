@@ -12,7 +12,6 @@ from comun import files
 from comun.i18n.language import _
 from comun.inputs.text_reader import TooLarge
 from experimento.journal.containers import find_record_files
-from experimento.journal.workers import Worker
 
 log = logging.getLogger(__name__)
 
@@ -39,13 +38,3 @@ def read_loaded_lines(folders: Iterable[Path]) -> dict[str, list[LoadedLine]]:
 def list_loaded_files(folders: Iterable[Path]) -> set[str]:
     """Return the paths of the source files that the agents have recorded."""
     return {record.path for records in read_loaded_lines(folders).values() for record in records}
-
-
-def runs_old_code(workers: Iterable[Worker], folders: Iterable[Path]) -> bool:
-    """Return whether one of those files, if it is on this machine, has changed since some worker started."""
-    times = []
-    for path in list_loaded_files(folders):
-        with suppress(OSError, ValueError):
-            times.append(Path(path).stat().st_mtime)
-    edited_at = max(times, default=0.0)
-    return any(worker.started < edited_at for worker in workers)

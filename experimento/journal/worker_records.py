@@ -60,11 +60,6 @@ def read_workers(folders: Iterable[Path], containers: Sequence[Container] = ()) 
     ]
 
 
-def list_beat_processes(folders: Iterable[Path]) -> frozenset[str]:
-    """Return the ids that the beat processes have in the journals."""
-    return frozenset(beat.process for beat in read_beats(folders))
-
-
 def read_beats(folders: Iterable[Path]) -> list[Beat]:
     """Return the beat processes that have published a task."""
     beats = {}

@@ -44,12 +44,6 @@ def find_instances(system: System, name: str = "") -> list[Instance]:
     return [instance for instance in instances if name or instance.workers]
 
 
-def check_single_broker(system: System) -> None:
-    """Raise SuiteError if several processes match the broker's table. The others may belong to someone else."""
-    if len(find_instances(system, BROKER)) > 1:
-        raise SuiteError(_("varios procesos coinciden con el [[process]] del broker"))
-
-
 def require_instance(system: System, name: str) -> Instance:
     """Return the first instance of a `[[process]]`. Raises SuiteError, with the reason, if there is none."""
     if instances := find_instances(system, name):

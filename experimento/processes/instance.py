@@ -4,7 +4,7 @@ import os
 import signal
 import subprocess
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -150,8 +150,3 @@ def is_broker_up(system: System) -> bool:
     with suppress(ConfigurationError, StoreUnavailable):
         return bool(read_snapshot(system.broker, ()))
     return False
-
-
-def list_workers(instances: Iterable[Instance]) -> list[Worker]:
-    """Return the Celery workers of all these instances."""
-    return [worker for instance in instances for worker in instance.workers]

@@ -10,6 +10,7 @@ from functools import cache
 from celery_accounting.effects.record import Effect, Operation
 from celery_accounting.event import Event, Kind
 from celery_accounting.faults import ClockEvent
+from celery_proof.processes.services import list_beat_processes
 from celery_proof.proof.compare.actors import Party
 from celery_proof.proof.compare.content import mentions_new_failure
 from celery_proof.proof.compare.request import ObservedRequest
@@ -24,7 +25,6 @@ from celery_proof.proof.observe.leftovers import Leftovers
 from celery_proof.proof.observe.probe import CONFIRMATION, Probe
 from experimento.journal.deliveries import Deliveries, Delivery, DeliveryState, is_final, is_final_failure
 from experimento.journal.tasks import SECOND
-from experimento.journal.worker_records import list_beat_processes
 from experimento.system.reading import System
 
 _QUIET = 0.3  # seconds without an event after which no further task is expected

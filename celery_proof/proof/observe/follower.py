@@ -20,7 +20,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from celery_accounting.event import Kind
-from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services
+from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, find_services, list_workers
 from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.model import Analysis
@@ -49,7 +49,7 @@ from experimento.journal.trace import Trace
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import Worker
 from experimento.processes.find import find_instances
-from experimento.processes.instance import BROKER, Instance, list_workers
+from experimento.processes.instance import BROKER, Instance
 from experimento.processes.waiting import READY
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.preparation import prepare_request

@@ -7,6 +7,7 @@ from collections.abc import Collection, Sequence
 
 from celery_accounting.effects.record import RUN_BOUNDARY, WORKER_LOST_RUN, Operation
 from celery_accounting.event import CHORD_UNLOCK, Event, Kind
+from celery_proof.processes.services import list_beat_processes
 from celery_proof.proof.judge.excuses import ALWAYS_IGNORED
 from celery_proof.proof.model.evidence import NO_CRASH, Crash, Observation
 from celery_proof.proof.model.recording import list_effects, list_row_changes, mask_ignored
@@ -18,7 +19,7 @@ from experimento.journal.effects import EffectTail, add_file_parts
 from experimento.journal.siblings import Siblings, has_publisher_journal
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.trace import Trace
-from experimento.journal.worker_records import Liveness, list_beat_processes
+from experimento.journal.worker_records import Liveness
 from experimento.system.evidence.application import ApplicationEvidence
 
 REREAD_INTERVAL = 0.25  # seconds between two accounts, or two queries of `known_as`

@@ -5,12 +5,11 @@ from collections.abc import Collection, Sequence
 
 from celery_accounting.effects.record import Action, Effect, Operation
 from celery_accounting.event import CHORD_UNLOCK, Kind
-from celery_proof.processes.services import find_services
+from celery_proof.processes.services import find_services, list_beat_processes
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.model.recording import select_outside_tasks
 from celery_proof.proof.observe.probe import Probe
 from experimento.journal.siblings import Siblings
-from experimento.journal.worker_records import list_beat_processes
 from experimento.system.reading import System
 
 _MIN_REQUESTS = 6  # with fewer, a task may be as frequent as the requests by chance

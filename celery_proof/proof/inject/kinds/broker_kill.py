@@ -4,6 +4,7 @@ import time
 from collections.abc import Sequence
 
 from celery_proof.processes.restarter import RedisChanged
+from celery_proof.processes.services import check_single_broker
 from celery_proof.proof.inject.crasher import LoadSetup
 from celery_proof.proof.inject.task_crasher import PausedTask
 from celery_proof.proof.inject.worker_crasher import WorkerCrasher
@@ -16,7 +17,7 @@ from comun.i18n.language import _
 from experimento.account.brokers.snapshot import read_snapshot
 from experimento.causes.catalogue import Diagnosis
 from experimento.journal.tasks import Stage
-from experimento.processes.find import check_single_broker, find_instances
+from experimento.processes.find import find_instances
 from experimento.processes.instance import BROKER, Instance
 from experimento.processes.waiting import wait_until
 
