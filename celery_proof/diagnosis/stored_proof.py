@@ -8,7 +8,6 @@ import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
 from hashlib import blake2b
 from pathlib import Path
 from typing import Any
@@ -31,7 +30,7 @@ from comun.i18n.language import _
 from comun.inputs import toml_reader
 from comun.inputs.text_reader import refuse_if_out_of_memory
 from comun.reasons import describe_error
-from experimento.runs.validation import check_memory_for_models
+from experimento.runs.validation import check_memory_for_models, make_adapter
 from experimento.system.reading import System
 
 VERSION = 1
@@ -82,14 +81,14 @@ def write_proof(folder: Path, proof: StoredProof, report: DiagnosisReport) -> No
         shown = "" if key in VALUE_KEYS else text.partition(": ")[0]
         return f"{shown} #{_hash(text)}" if shown != text and _hash(text) in quoted else shown
 
-    document = _make_adapter().dump_python(proof, mode="json", exclude_defaults=True)
+    document = make_adapter(StoredProof).dump_python(proof, mode="json", exclude_defaults=True)
     files.replace(folder / EVIDENCE, json.dumps(map_texts(document, hide), separators=(",", ":")) + "\n")
 
 
 def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
     """Read the evidence of a report. Raises ConfigurationError."""
     path = folder / EVIDENCE
-    adapter = _make_adapter()
+    adapter: TypeAdapter[StoredProof] = make_adapter(StoredProof)
 
     def restore(text: str, _key: str) -> str:
         match = _REFERENCE.fullmatch(text)
@@ -111,11 +110,6 @@ def read_proof(folder: Path, report: DiagnosisReport) -> StoredProof:
     if proof.time != report.time:
         raise ConfigurationError(_("{path}: es la evidencia de otro diagnóstico.", path=path))
     return proof
-
-
-@cache
-def _make_adapter() -> TypeAdapter[StoredProof]:
-    return TypeAdapter(StoredProof)
 
 
 def _index_texts(document: dict[str, Any]) -> dict[str, str]:

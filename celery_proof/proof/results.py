@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import batched
 from typing import NamedTuple
 
 from celery_proof.proof.compare.usual import UsualRequest
@@ -106,5 +107,5 @@ class ProofResults:
 def _make_task_notes(code: str, tasks: Collection[str]) -> Iterator[Fact]:
     """Yield as many notes with this code as it takes to name all the tasks."""
     names = [f"`{name}`" for name in sorted(tasks)]
-    for start in range(0, len(names), _NAMES_PER_NOTE):
-        yield Fact.of(code, tasks=", ".join(names[start : start + _NAMES_PER_NOTE]))
+    for batch in batched(names, _NAMES_PER_NOTE, strict=False):
+        yield Fact.of(code, tasks=", ".join(batch))

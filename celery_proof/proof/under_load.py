@@ -141,16 +141,10 @@ def choose_load_duration(rate: float) -> float:
     return min(max(seconds, _SHORTEST_LOAD), _LONGEST_LOAD)
 
 
-def list_restarted_processes(system: System, steps: Sequence[ProofStep] | None = None) -> Iterator[tuple[str, int]]:
-    """Yield the name and PID of each running process that has a `start` command.
-
-    If `steps` is given, yield only the processes that those steps kill.
-    """
-    kills = [step for step in steps or () if step.trial.spec.is_kill and step.trial.spec.needs_restart]
-    killed_names = {step.fault.arguments["process"] for step in kills}
+def list_restarted_processes(system: System) -> Iterator[tuple[str, int]]:
+    """Yield the name and PID of each running process that has a `start` command."""
     for process in system.tables.process:
-        is_wanted = steps is None or process.name in killed_names
-        if is_wanted and process.start and process.part != "child":
+        if process.start and process.part != "child":
             with suppress(SuiteError):  # it is not running, or is a container, which restarts unchanged
                 yield process.name, list_process_tree(system, process.name)[0]
 

@@ -1,7 +1,7 @@
 """Say how an account's requests ended, and what it cannot tell. Runs store these texts, and reports show them."""
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 from comun.config.durations import spoken
@@ -9,11 +9,8 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _, joined, ngettext
 from comun.text import clean
 from experimento.account.outcomes import Account, Ending, Outcome, Reason
-from experimento.causes.findings import (
-    OUTCOME_TITLES,
-    generalize_error,
-)
-from experimento.journal.gaps import Damage, Gap
+from experimento.causes.findings import OUTCOME_TITLES, generalize_error
+from experimento.journal.gaps import Damage
 from experimento.journal.tasks import Stage, Task
 
 OUTCOME_LABELS = {  # singular and plural labels, worst outcome first
@@ -133,9 +130,8 @@ def group_by_reason(account: Account, *fates: Outcome) -> list[tuple[str, list[s
     return sorted(by_cause.items(), key=lambda group: -len(group[1]))
 
 
-def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) -> list[str]:
+def list_notes(account: Account, unreadable: int = 0) -> list[str]:
     """Return the caveats of an account: doubts, journal gaps, and requests known only to the witness."""
-    gaps = gaps or account.gaps
     caveats = list(dict.fromkeys(clean(doubt.reason, 500) for doubt in account.doubts))
     caveats += (clean(warning, 600) for warning in account.warnings)
     caveats += describe_waits(account)
@@ -144,9 +140,9 @@ def list_notes(account: Account, gaps: Sequence[Gap] = (), unreadable: int = 0) 
     if account.is_partial:
         caveats.append(_("los diarios no están completos: puede haber peticiones o ejecuciones que no aparecen aquí"))
     for damage, text in _GAP_NOTES.items():
-        if names := sorted({gap.name or gap.host for gap in gaps if gap.damage is damage}):
+        if names := sorted({gap.name or gap.host for gap in account.gaps if gap.damage is damage}):
             caveats.append(_(text, names=clean(", ".join(names), 200)))
-    gaps = [gap for gap in gaps if gap.damage is Damage.LINES]
+    gaps = [gap for gap in account.gaps if gap.damage is Damage.LINES]
     if lines := sum(gap.last - gap.first + 1 for gap in gaps if gap.first):
         hosts = ", ".join(sorted({gap.host for gap in gaps}))
         caveats.append(

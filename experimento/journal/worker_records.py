@@ -5,9 +5,9 @@ import socket
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import cache, lru_cache
+from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from celery_accounting import beat_record, delays, publisher_record
 from celery_accounting.worker_record import SUFFIX, VERSION
@@ -17,9 +17,7 @@ from comun.inputs.text_reader import TooLarge, UnreadableText, read_text, refuse
 from comun.process_start import read_start_time
 from experimento.journal.containers import ENDED, Container, find_record_files, name_mark
 from experimento.journal.workers import AgentRecord, Beat, Launch, Publisher, Worker
-
-if TYPE_CHECKING:
-    from pydantic import TypeAdapter
+from experimento.runs.validation import make_adapter
 
 _NAMESPACE = Path("/proc/self/ns/pid")  # its inode identifies this process's PID namespace
 _DAMAGE = (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError)
@@ -65,7 +63,7 @@ def read_beats(folders: Iterable[Path]) -> list[Beat]:
     beats = {}
     for path in sorted(find_record_files(folders, beat_record.SUFFIX)):
         with suppress(*_DAMAGE):
-            beat = _get_validator(Beat).validate_python(_load(path))
+            beat = make_adapter(Beat).validate_python(_load(path))
             is_alive = is_running(beat.process) if beat.host == socket.gethostname() else None
             beats[beat.host, beat.process] = replace(beat, is_alive=is_alive)
     return list(beats.values())
@@ -80,7 +78,7 @@ def read_publishers(folders: Iterable[Path]) -> list[Publisher]:
         with suppress(*_DAMAGE):
             record = _load(path)
             for app in record["apps"]:
-                publisher = _get_validator(Publisher).validate_python({**record, **app})
+                publisher = make_adapter(Publisher).validate_python({**record, **app})
                 is_alive = liveness.check(publisher.host, publisher.process)
                 publishers[publisher.key] = replace(publisher, is_alive=False if publisher.stopped else is_alive)
     return sorted(publishers.values(), key=lambda publisher: publisher.started)
@@ -92,7 +90,7 @@ def read_launches(folders: Sequence[Path]) -> list[Launch]:
     for suffix in (SUFFIX, publisher_record.SUFFIX):
         for path in find_record_files(folders, suffix):
             with suppress(*_DAMAGE):
-                launches.append(_get_validator(Launch).validate_python(_load(path)))
+                launches.append(make_adapter(Launch).validate_python(_load(path)))
     return launches
 
 
@@ -104,7 +102,7 @@ def read_agents(folders: Sequence[Path]) -> list[AgentRecord]:
             with suppress(*_DAMAGE):
                 record = _load(path)
                 is_outdated = suffix == SUFFIX and record.keys().isdisjoint({"agent_version", "checks_ownership"})
-                agents.append(_get_validator(AgentRecord).validate_python({**record, "is_outdated": is_outdated}))
+                agents.append(make_adapter(AgentRecord).validate_python({**record, "is_outdated": is_outdated}))
     return agents
 
 
@@ -162,15 +160,8 @@ def _read_record(path: Path) -> Worker | None:
 def _parse_worker(path: Path, text: str) -> Worker:
     record = _parse_record(path, text)
     tasks = {name: {**record["defaults"], **overrides} for name, overrides in record["tasks"].items()}
-    worker: Worker = _get_validator(Worker).validate_python({**record, "tasks": tasks})
+    worker: Worker = make_adapter(Worker).validate_python({**record, "tasks": tasks})
     return worker
-
-
-@cache
-def _get_validator(record_type: type) -> TypeAdapter[Any]:
-    from pydantic import TypeAdapter  # noqa: PLC0415 - slow to import
-
-    return TypeAdapter(record_type)
 
 
 def read_delays(journals: Sequence[Path]) -> dict[str, float]:

@@ -63,4 +63,5 @@ def _load_commands(language):
             import_module(f"{package}.{command.name}")
     import_module("comun.dependencies").find_stale_packages()  # these two cache their results
     if has_proof:
-        import_module("celery_proof.diagnosis.stored_proof")._make_adapter()
+        stored_proof = import_module("celery_proof.diagnosis.stored_proof")
+        stored_proof.make_adapter(stored_proof.StoredProof)
