@@ -6,9 +6,7 @@ from dataclasses import replace
 from celery_proof.diagnosis.model import DiagnosisReport
 from celery_proof.proof.judge.stored_harms import list_row_harms
 from celery_proof.proof.model.harm import Harm
-from celery_proof.proof.model.points import (
-    BASELINE,
-)
+from celery_proof.proof.model.points import BASELINE
 from celery_proof.proof.under_load import Proof
 from experimento.causes.findings import RETRIED
 

@@ -25,11 +25,7 @@ from experimento.processes.pids import (
     names_spared_process,
     shares_pid_namespace,
 )
-from experimento.processes.spared import (
-    build_own_start,
-    list_spared_matches,
-    starts_spared_process,
-)
+from experimento.processes.spared import build_own_start, list_spared_matches, starts_spared_process
 from experimento.processes.titles import read_kept_environment
 from experimento.processes.waiting import READY, wait_until
 from experimento.supervision import rollback

@@ -14,11 +14,7 @@ from celery_accounting.effects.faults.http_faults import block_request, get_read
 from celery_accounting.effects.integrations.http_effects import READ_METHODS, HttpCall, decode_header
 from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.patching import watch_before, watch_call, wrap
-from celery_accounting.effects.recorder import (
-    RECORDER,
-    Intent,
-    guard,
-)
+from celery_accounting.effects.recorder import RECORDER, Intent, guard
 from celery_accounting.effects.runs import current_run
 
 _ABSOLUTE_URL = re.compile(r"https?://(?P<host>[^/?]*)(?P<path>.*)")

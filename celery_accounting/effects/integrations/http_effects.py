@@ -13,14 +13,7 @@ from celery_accounting.effects.lookups import note_reads
 from celery_accounting.effects.names import is_aws_read, is_idempotency_header
 from celery_accounting.effects.parts import describe_parts, describe_report
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_accounting.effects.recorder import (
-    RECORDER,
-    Caller,
-    Intent,
-    OpenOperation,
-    mark_unsure,
-    was_never_sent,
-)
+from celery_accounting.effects.recorder import RECORDER, Caller, Intent, OpenOperation, mark_unsure, was_never_sent
 from celery_accounting.effects.runtime.limits import describe_wait
 from celery_accounting.effects.targets import find_masked_payment, name_request
 

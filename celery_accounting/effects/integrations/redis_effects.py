@@ -15,10 +15,7 @@ from celery_accounting.effects.modules import get_module_name
 from celery_accounting.effects.names import is_done_mark
 from celery_accounting.effects.parts import describe_parts
 from celery_accounting.effects.record import CURRENT_VALUE, Action, Effect, EffectKind
-from celery_accounting.effects.recorder import (
-    RECORDER,
-    Caller,
-)
+from celery_accounting.effects.recorder import RECORDER, Caller
 from celery_accounting.effects.runs import current_run
 from celery_accounting.effects.targets import generalise_key
 

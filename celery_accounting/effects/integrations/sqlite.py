@@ -25,11 +25,7 @@ from celery_accounting.effects.runtime.drivers import is_transient
 from celery_accounting.effects.sql.holds import describe_query
 from celery_accounting.effects.sql.rows.sqlite import SqliteReader
 from celery_accounting.effects.sql.statements import PLAIN_READ, Statement, Verb
-from celery_accounting.effects.sql.transactions import (
-    Savepoint,
-    Transaction,
-    open_writes,
-)
+from celery_accounting.effects.sql.transactions import Savepoint, Transaction, open_writes
 from celery_accounting.effects.sql.writes import UNKNOWN_ROWS, Write, prepare_statement
 from celery_accounting.faults import Fault
 

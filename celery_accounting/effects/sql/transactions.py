@@ -13,13 +13,7 @@ from celery_accounting.effects.faults.sql_faults import Cutter
 from celery_accounting.effects.patching import call_watched
 from celery_accounting.effects.queries import note_statement
 from celery_accounting.effects.record import Effect, Obstacle
-from celery_accounting.effects.recorder import (
-    RECORDER,
-    Intent,
-    guard,
-    in_watched_call,
-    mark_unsure,
-)
+from celery_accounting.effects.recorder import RECORDER, Intent, guard, in_watched_call, mark_unsure
 from celery_accounting.effects.sql.holds import RowLocks, describe_query
 from celery_accounting.effects.sql.rows.mysql import MysqlReader, SecondConnection
 from celery_accounting.effects.sql.rows.postgres import PostgresReader

@@ -13,23 +13,12 @@ from celery_proof.diagnosis.model import (
     judge_untriggered_cause,
 )
 from celery_proof.diagnosis.report import crash_table, error_text
-from celery_proof.diagnosis.report.risk_text import (
-    STATES,
-    format_proof,
-)
+from celery_proof.diagnosis.report.risk_text import STATES, format_proof
 from celery_proof.proof.model.row import CrashRow
 from celery_proof.proof.wording import ABSENT
 from comun.i18n.language import _
 from experimento.causes.catalogue import Diagnosis
-from experimento.output.document import (
-    Block,
-    Details,
-    OnPage,
-    Paragraph,
-    Section,
-    Table,
-    Untrusted,
-)
+from experimento.output.document import Block, Details, OnPage, Paragraph, Section, Table, Untrusted
 
 
 def build_comparison(before: DiagnosisReport, report: DiagnosisReport) -> Section:

@@ -9,33 +9,20 @@ from collections.abc import Iterator, Sequence
 from celery_accounting.effects.record import EffectKind
 from celery_proof.diagnosis.model import ENDED_EARLY, DiagnosisReport
 from celery_proof.diagnosis.ranking import RankedFinding
-from celery_proof.diagnosis.report.error_text import (
-    describe_error_consequences,
-    list_error_lines,
-)
-from celery_proof.diagnosis.report.risk_text import (
-    explain_risk,
-    quote,
-)
+from celery_proof.diagnosis.report.error_text import describe_error_consequences, list_error_lines
+from celery_proof.diagnosis.report.risk_text import explain_risk, quote
 from celery_proof.proof.judge.order import rank_effects
 from celery_proof.proof.model.harm import Harm, HarmKind
 from celery_proof.proof.model.points import Deviation, EffectDifference, RequestEffect, list_lines
 from celery_proof.proof.model.severity import Damage
-from celery_proof.proof.wording import (
-    describe_difference,
-    describe_effect,
-    describe_expired_key,
-    describe_kept_key,
-)
+from celery_proof.proof.wording import describe_difference, describe_effect, describe_expired_key, describe_kept_key
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import format_count, format_fact
 from experimento.causes.model import Fact
-from experimento.output.document import (
-    Text,
-)
+from experimento.output.document import Text
 
 _MAX_EFFECTS = 6  # that get a line each in a terminal
 _CONSEQUENCES = (Diagnosis.STALE_LOCK, Diagnosis.BREAKS_LATER_REQUESTS)  # a story of stuck work also reports these

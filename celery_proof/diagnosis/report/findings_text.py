@@ -17,10 +17,7 @@ from celery_proof.diagnosis.model import ENDED_EARLY, DiagnosisReport, Risk, Ris
 from celery_proof.diagnosis.ranking import RankedFinding
 from celery_proof.diagnosis.report import finding_facts
 from celery_proof.diagnosis.report.acceptance_text import build_offers
-from celery_proof.diagnosis.report.error_text import (
-    list_error_notes,
-    name_faults,
-)
+from celery_proof.diagnosis.report.error_text import list_error_notes, name_faults
 from celery_proof.diagnosis.report.fixes import choose_main_path, choose_remedy
 from celery_proof.diagnosis.report.risk_text import (
     STATES,
@@ -37,12 +34,7 @@ from celery_proof.diagnosis.source import SourceExcerpt
 from celery_proof.proof.model.harm import Harm, HarmKind
 from celery_proof.proof.model.points import EffectDifference, RequestEffect, list_lines, name_effect
 from celery_proof.proof.model.severity import UNRATED, Damage, Severity
-from celery_proof.proof.wording import (
-    describe_effect,
-    format_difference,
-    list_overlap_notes,
-    suggest_ignoring,
-)
+from celery_proof.proof.wording import describe_effect, format_difference, list_overlap_notes, suggest_ignoring
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext, repeat_option
 from comun.text import clean

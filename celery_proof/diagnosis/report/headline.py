@@ -5,30 +5,15 @@
 
 from collections.abc import Iterator, Sequence
 
-from celery_proof.diagnosis.model import (
-    NO_WEB_ERRORS,
-    DiagnosisReport,
-    RiskState,
-    choose_exit_code,
-    judge_risks,
-)
+from celery_proof.diagnosis.model import NO_WEB_ERRORS, DiagnosisReport, RiskState, choose_exit_code, judge_risks
 from celery_proof.diagnosis.ranking import RankedFinding, rank_findings
-from celery_proof.diagnosis.report.risk_text import (
-    format_note,
-    format_proof,
-    format_task_names,
-    shorten_list,
-)
-from celery_proof.diagnosis.report.stopped_text import (
-    only_repeats_stop,
-)
+from celery_proof.diagnosis.report.risk_text import format_note, format_proof, format_task_names, shorten_list
+from celery_proof.diagnosis.report.stopped_text import only_repeats_stop
 from celery_proof.diagnosis.report.summary import describe_defect
 from celery_proof.proof.model.points import CrashPoint, Deviation
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
 from celery_proof.proof.model.severity import Severity
-from celery_proof.proof.wording import (
-    format_difference,
-)
+from celery_proof.proof.wording import format_difference
 from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from experimento.causes.model import Fact

@@ -19,9 +19,7 @@ from celery_proof.diagnosis.report import crash_table, error_text, headline, ris
 from celery_proof.diagnosis.report.acceptance_text import describe_acceptances
 from celery_proof.diagnosis.report.findings_text import name_finding
 from celery_proof.diagnosis.report.second_run import warn_before_remedy
-from celery_proof.diagnosis.report.stopped_text import (
-    list_stopped_cases,
-)
+from celery_proof.diagnosis.report.stopped_text import list_stopped_cases
 from celery_proof.proof.model.points import BASELINE
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
 from celery_proof.proof.model.severity import Severity

@@ -13,10 +13,7 @@ from pathlib import Path
 from rich.console import Console
 
 from celery_proof.diagnosis import history, unmatched
-from celery_proof.diagnosis.model import (
-    DiagnosisReport,
-    choose_exit_code,
-)
+from celery_proof.diagnosis.model import DiagnosisReport, choose_exit_code
 from celery_proof.diagnosis.ranking import RankedFinding, rank_findings
 from celery_proof.diagnosis.report import assumptions, crash_table, error_text, headline, risk_details
 from celery_proof.diagnosis.report.acceptance_text import build_offers, describe_acceptances
@@ -37,10 +34,7 @@ from celery_proof.diagnosis.report.risk_text import (
     quote,
 )
 from celery_proof.diagnosis.report.second_run import warn_before_patch
-from celery_proof.diagnosis.report.stopped_text import (
-    advise_starting,
-    build_stopped_processes,
-)
+from celery_proof.diagnosis.report.stopped_text import advise_starting, build_stopped_processes
 from celery_proof.diagnosis.report.summary import build_closing_summary, build_summary
 from celery_proof.diagnosis.report.task_coverage import build_other_tasks, build_remaining_trials, count_examined_tasks
 from celery_proof.proof.model.points import BASELINE

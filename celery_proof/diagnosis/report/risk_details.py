@@ -33,17 +33,7 @@ from comun.text import clean
 from experimento.causes.catalogue import SETTINGS, Remedy, respell_settings
 from experimento.causes.findings import Finding, format_count, format_evidence
 from experimento.judgement.wording import capitalise_first
-from experimento.output.document import (
-    Bullets,
-    Details,
-    Document,
-    Emphasis,
-    Item,
-    OnPage,
-    Paragraph,
-    Section,
-    Styled,
-)
+from experimento.output.document import Bullets, Details, Document, Emphasis, Item, OnPage, Paragraph, Section, Styled
 
 
 class VerdictText(NamedTuple):

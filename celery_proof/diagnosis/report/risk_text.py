@@ -2,12 +2,7 @@
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from celery_proof.diagnosis.model import (
-    DiagnosisReport,
-    Risk,
-    RiskState,
-    RiskVerdict,
-)
+from celery_proof.diagnosis.model import DiagnosisReport, Risk, RiskState, RiskVerdict
 from celery_proof.diagnosis.report.patch_text import (
     ONLY_ABOUT_CRASHES,
     SENTENCES,
@@ -21,11 +16,7 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes.catalogue import SETTINGS, respell_settings
 from experimento.causes.model import Fact
-from experimento.output.document import (
-    Styled,
-    Text,
-    Untrusted,
-)
+from experimento.output.document import Styled, Text, Untrusted
 
 _LONGEST = 4_000  # characters of a sentence
 NOTES = {

@@ -18,13 +18,7 @@ from typing import NamedTuple
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Effect, EffectKind, Operation
 from celery_accounting.faults import FaultEventKind
-from celery_proof.proof.compare.claims import (
-    Claims,
-    Write,
-    is_stored,
-    list_column_writes,
-    list_writes,
-)
+from celery_proof.proof.compare.claims import Claims, Write, is_stored, list_column_writes, list_writes
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.model import Analysis
 from celery_proof.proof.judge.occasion import ORDINARY_DELAY

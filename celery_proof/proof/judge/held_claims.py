@@ -6,11 +6,7 @@
 from dataclasses import replace
 
 from celery_accounting.effects.record import Effect
-from celery_proof.proof.compare.claims import (
-    Claims,
-    list_places,
-    name_key,
-)
+from celery_proof.proof.compare.claims import Claims, list_places, name_key
 from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.continuation import collect_claims
 from celery_proof.proof.judge.model import Analysis, TrialVerdict

@@ -10,14 +10,7 @@ from dataclasses import dataclass, replace
 from celery_accounting.effects.record import EffectKind
 from celery_proof.proof.model.harm import Harm, HarmKind, share_missing_effects
 from celery_proof.proof.model.mechanism import MECHANISMS
-from celery_proof.proof.model.points import (
-    CrashPoint,
-    Deviation,
-    Doubt,
-    EffectDifference,
-    NextEffect,
-    RequestEffect,
-)
+from celery_proof.proof.model.points import CrashPoint, Deviation, Doubt, EffectDifference, NextEffect, RequestEffect
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
 from celery_proof.proof.model.severity import Damage, Severity
 from celery_proof.proof.model.steps import CrashStep

@@ -8,13 +8,7 @@ from typing import Any, Self
 from celery_accounting.effects.record import EffectKind
 from celery_accounting.faults import Fault
 from celery_proof.proof.model.mechanism import MECHANISMS, Mechanism
-from celery_proof.proof.model.points import (
-    CrashPoint,
-    Deviation,
-    EffectDifference,
-    NextEffect,
-    RequestEffect,
-)
+from celery_proof.proof.model.points import CrashPoint, Deviation, EffectDifference, NextEffect, RequestEffect
 from celery_proof.proof.model.row import CrashOutcome, CrashRow, ErrorOutcome, ErrorResult
 from celery_proof.proof.model.severity import UNRATED, Damage, Occasion, Rating, Severity
 from experimento.account.outcomes import Outcome

@@ -14,12 +14,7 @@ from celery_accounting.masking import without_secrets
 from comun.brokers import bindings
 from comun.brokers.address import RABBITMQ, REDIS, BrokerAddress, add_key_prefix
 from comun.brokers.bindings import Location, find_other_locations, pick_nearest_location, read_own_location
-from comun.brokers.connection import (
-    close,
-    get_redis_channel,
-    open_connections,
-    translate_errors,
-)
+from comun.brokers.connection import close, get_redis_channel, open_connections, translate_errors
 from comun.brokers.health import is_probe
 from comun.brokers.queues import measure_queue, read_queue_state
 from comun.errors import ConfigurationError, StoreUnavailable
