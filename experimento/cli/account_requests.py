@@ -25,6 +25,7 @@ from experimento.account.outcomes import Account
 from experimento.account.waiting import examine_queues
 from experimento.account.witnesses.lines import CommandWitness
 from experimento.account.witnesses.result_backend import ResultBackends
+from experimento.cli.localized import was_given
 from experimento.cli.options.ids import IdLines
 from experimento.cli.options.output import EXTENSIONS
 from experimento.exits import Exit
@@ -77,16 +78,17 @@ def account_for_requests(
         journals, query = evidence.question(None, wait)
         # The command line overrides the file. BROKER_URL does not, because the file can refer to that variable itself.
         journals = Journals(folders or journals.folders, journals.ignore)
-        if _was_given("url") or (journals.folders and described.tables.app is None):
+        if was_given("url") or (journals.folders and described.tables.app is None):
             query = replace(query, broker_url=url)
-        if _was_given("longest"):
+        if was_given("longest"):
             query = replace(query, longest=longest)
     else:
         journals = Journals(folders or (JOURNALS,))
         query = AccountQuery(
             url, "", CombinedWitness(extra_witnesses) if extra_witnesses else None, None, longest, wait
         )
-        query = _use_recorded_broker(query, journals) if _has_default("url") else query
+        if click.get_current_context().get_parameter_source("url") is ParameterSource.DEFAULT:
+            query = _use_recorded_broker(query, journals)
     query = _apply_broker_options(query, prefix, transport_options or {})
     if result_backend:
         backend = sources.make_backend_reader(Witness(result_backend=result_backend, times=1), Path.cwd())
@@ -112,7 +114,7 @@ def account_for_requests(
             account = replace(account, gaps=tuple(gaps))
     except OSError as exc:
         raise SuiteError(describe_error(exc)) from exc
-    declared = longest if _was_given("longest") else get_declared_longest(described)
+    declared = longest if was_given("longest") else get_declared_longest(described)
     account = examine_queues(account, query.broker, longest=declared)
     _write_reports(account, journals, form, outs)
     return render.choose_exit_code(account)
@@ -164,16 +166,6 @@ def _read_known_ids(journals: Journals) -> Iterator[str]:
     return journals.ids()
 
 
-def _was_given(name: str) -> bool:
-    context = click.get_current_context(silent=True)
-    return context is not None and context.get_parameter_source(name) is ParameterSource.COMMANDLINE
-
-
-def _has_default(name: str) -> bool:
-    context = click.get_current_context(silent=True)
-    return context is not None and context.get_parameter_source(name) is ParameterSource.DEFAULT
-
-
 def _use_recorded_broker(query: AccountQuery, journals: Journals) -> AccountQuery:
     """Use the first broker of the workers' records that answers. Raises ConfigurationError or StoreUnavailable.
 
@@ -205,7 +197,7 @@ def _apply_broker_options(query: AccountQuery, prefix: str, options: dict[str, A
         raise ConfigurationError(_("--prefix y --transport-options necesitan un broker (--broker)"))
     if prefix and query.broker.is_rabbitmq:
         raise ConfigurationError(_("--prefix solo vale para Redis; en RabbitMQ el vhost va en la dirección"))
-    prefix = prefix or ("" if _was_given("prefix") else options.get("global_keyprefix", query.prefix))
+    prefix = prefix or ("" if was_given("prefix") else options.get("global_keyprefix", query.prefix))
     return replace(query, prefix=prefix, transport_options={**query.transport_options, **options})
 
 

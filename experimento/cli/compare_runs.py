@@ -7,7 +7,6 @@ from functools import partial
 from pathlib import Path
 
 import click
-from click.core import ParameterSource
 
 from comun import files
 from comun.errors import AccessDenied, ConfigurationError
@@ -17,6 +16,7 @@ from comun.inputs.text_reader import decode_line
 from comun.quoting import join_masked
 from comun.reasons import reason
 from comun.text import clean
+from experimento.cli.localized import was_given
 from experimento.cli.options.output import warn_of_wrong_extension
 from experimento.comparison import comparability, history_report
 from experimento.comparison import report as comparison_report
@@ -190,7 +190,7 @@ def _report_history(folder: Path, changed: set[Aspect], form: str, out: Path | N
     if len(paths) < 2:
         raise click.UsageError(_("{path}: no hay dos ejecuciones que comparar.", path=folder))
     if form == "html":  # a history has no page
-        if click.get_current_context().get_parameter_source("form") is ParameterSource.COMMANDLINE:
+        if was_given("form"):
             raise click.UsageError(_("La página necesita dos lados: compare ANTES DESPUÉS."))
         form = "text"  # only the extension of --out asked for it, and gets a warning
     runs, changes = read_history(paths, changed | {Aspect.CODE})

@@ -77,12 +77,17 @@ def command(name: str | None = None, cls: type[Command] = Command, **options: An
     return click.command(name, cls=cls, **options)
 
 
+def was_given(name: str) -> bool:
+    """Return whether the running command's parameter was on the command line."""
+    return click.get_current_context().get_parameter_source(name) is ParameterSource.COMMANDLINE
+
+
 def list_arguments(name: str, *, without: str = "") -> list[str]:
     """Return the words that repeat the running command from any folder. `without` is an option to leave out."""
     ctx = click.get_current_context()
     words = [name]
     for param in ctx.command.params:
-        if without in param.opts or ctx.get_parameter_source(param.name or "") is not ParameterSource.COMMANDLINE:
+        if without in param.opts or not was_given(param.name or ""):
             continue
         value = ctx.params[param.name or ""]
         if isinstance(param, click.Option):

@@ -6,7 +6,6 @@ from math import ceil
 from typing import TYPE_CHECKING, Any
 
 import click
-from click.core import ParameterSource
 
 from comun.config.durations import spoken
 from comun.errors import ConfigurationError
@@ -15,6 +14,7 @@ from comun.i18n.language import N_, _, ngettext
 from comun.inputs.quantities import spelled
 from comun.installation import shell_join
 from experimento.cli import localized
+from experimento.cli.localized import was_given
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as option
 from experimento.cli.options.quantities import Choice, Count, Rate
@@ -113,15 +113,15 @@ def command(
     pause: float,
     arrivals: str,
 ) -> Exit:
-    if described and not _is_given(ctx, "requests"):
+    if described and not was_given("requests"):
         requests = None  # the file's value is per user, not a total
-    _refuse_mixture(ctx, "rate", "threads", "pause")
-    _refuse_mixture(ctx, "requests", "expected", "power")
-    if _is_given(ctx, "threads") or _is_given(ctx, "pause"):
+    _refuse_mixture("rate", "threads", "pause")
+    _refuse_mixture("requests", "expected", "power")
+    if was_given("threads") or was_given("pause"):
         rate = None  # ignore the file's rate
-    elif not _is_given(ctx, "rate") and {"shape", "replay"} & set(ctx.default_map or ()):
+    elif not was_given("rate") and {"shape", "replay"} & set(ctx.default_map or ()):
         echo(_("Aviso: este plan no vale para el perfil o la carga grabada del archivo."), err=True)
-    if _is_given(ctx, "arrivals") and not rate:
+    if was_given("arrivals") and not rate:
         raise click.UsageError(_("--arrivals necesita --rate."))
     pace = rate or (threads / pause if pause else None)
     if outage and outage.seconds and pace is None:
@@ -149,13 +149,9 @@ def command(
     return Exit.MET
 
 
-def _is_given(ctx: click.Context, name: str) -> bool:
-    return ctx.get_parameter_source(name) is ParameterSource.COMMANDLINE
-
-
-def _refuse_mixture(ctx: click.Context, option: str, *others: str) -> None:
+def _refuse_mixture(option: str, *others: str) -> None:
     """Raise UsageError if `option` is combined with any of `others`."""
-    typed_names = [name for name in (option, *others) if _is_given(ctx, name)]
+    typed_names = [name for name in (option, *others) if was_given(name)]
     if typed_names[:1] == [option] and typed_names[1:]:
         flag = "total" if option == "requests" else option
         raise click.UsageError(_("--{option} no va con --{other}.", option=typed_names[1], other=flag))

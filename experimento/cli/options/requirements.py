@@ -9,6 +9,7 @@ from click.core import ParameterSource
 from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from experimento.cli import localized
+from experimento.cli.localized import was_given
 from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
 from experimento.stats.metrics import Metric
@@ -94,7 +95,7 @@ def choose_test_requirements(
         warning = _("el veredicto no usa EXPECTED, sino {requirements}", requirements=", ".join(texts))
         echo(_("Aviso: {warning}", warning=warning), err=True)
     target = _find_service_target(requirements)
-    if target and click.get_current_context().get_parameter_source("texts") is ParameterSource.COMMANDLINE:
+    if target and was_given("texts"):
         return requirements, round(100 * target, 10)
     return requirements, expected
 
