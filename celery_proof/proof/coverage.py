@@ -11,7 +11,8 @@ from celery_proof.proof.compare.usual import UsualRequest
 from celery_proof.proof.judge.occasion import can_be_high
 from celery_proof.proof.model.points import CrashPoint, name_effect
 from celery_proof.proof.model.recording import list_effects, select_outside_tasks
-from celery_proof.proof.observe.follower import CrashPlan, Follower
+from celery_proof.proof.observe.follower import Follower
+from celery_proof.proof.observe.surveyor import CrashPlan
 from celery_proof.proof.results import ProofRequest, ProofResults
 from comun.i18n.language import _
 from comun.text import clean

@@ -11,7 +11,7 @@ from celery_proof.processes.restarter import Restarter
 from celery_proof.processes.services import RELAY_PROCESS, WEB_PROCESS, is_serving, list_workers
 from celery_proof.proof import under_load
 from celery_proof.proof.inject.pauses import publish_named_effects
-from celery_proof.proof.observe.follower import Follower
+from celery_proof.proof.observe.surveyor import Surveyor
 from celery_proof.proof.results import ProofRequest, ProofResults
 from celery_proof.proof.session import ProofSession
 from comun.config.durations import spoken
@@ -79,7 +79,7 @@ def run_proof(system: System, request: ProofRequest, folder: Path, results: Proo
             restarter = Restarter(system, history_folder, warn=echo)
             restarter.note_containers()
             line = GrowingLine()
-            follower = Follower(system, settings, on_wait=partial(_announce_wait, restarter, line))
+            follower = Surveyor(system, settings, on_wait=partial(_announce_wait, restarter, line))
             on_request = partial(_check_after_request, restarter, request)
             session = ProofSession(follower, restarter, request._replace(on_request=on_request), results, line)
             effects = EffectTail(system.journals)

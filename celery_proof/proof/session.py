@@ -15,8 +15,8 @@ from celery_proof.proof.inject.task_crasher import ResponseWaits
 from celery_proof.proof.judge.continuation import find_dated_claim
 from celery_proof.proof.model.points import BASELINE
 from celery_proof.proof.model.row import CrashOutcome, CrashRow
-from celery_proof.proof.observe.follower import CrashPlan, Follower
 from celery_proof.proof.observe.sending import LockedOut
+from celery_proof.proof.observe.surveyor import CrashPlan, Surveyor
 from celery_proof.proof.planning import order_crashes
 from celery_proof.proof.results import ProofRequest, ProofResults
 from celery_proof.proof.shared_trials import plan_shared_deploys
@@ -32,7 +32,7 @@ class ProofSession:
     """Prepares the application for the trials, and puts it back. Methods raise SuiteError or OSError."""
 
     def __init__(
-        self, follower: Follower, restarter: Restarter, request: ProofRequest, results: ProofResults, line: GrowingLine
+        self, follower: Surveyor, restarter: Restarter, request: ProofRequest, results: ProofResults, line: GrowingLine
     ) -> None:
         self._follower = follower
         self._restarter = restarter

@@ -1,6 +1,6 @@
 """Compare a trial's effects with those of the *baselines*: the requests without a fault.
 
-`request` selects the trial's effects and calls `Reference.compare`, whose steps are in `_Comparison.list_differences`.
+`request` selects the trial's effects and calls `compare_effects`, whose steps are in `_Comparison.list_differences`.
 The judge then decides what the differences mean. Mails, calls, publications and Redis commands are counted here.
 `rows` and `files` judge SQL and files by what is left at the end.
 
@@ -17,98 +17,32 @@ from dataclasses import replace
 
 from celery_accounting.effects.record import Action, Effect, EffectKind
 from celery_proof.proof.compare.bookkeeping import find_payments
-from celery_proof.proof.compare.changes import ChangeCounter, Tally, are_equal
+from celery_proof.proof.compare.changes import Tally, are_equal
 from celery_proof.proof.compare.claims import name_key
 from celery_proof.proof.compare.content import has_other_words, list_changed_fields
-from celery_proof.proof.compare.files import FileComparison, RequestFiles, is_followed_file
+from celery_proof.proof.compare.files import FileComparison, is_followed_file
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.compare.row_values import RowFinding
 from celery_proof.proof.compare.rows import RowComparison
-from celery_proof.proof.model.declarations import Declarations
 from celery_proof.proof.model.points import Deviation, EffectDifference
 from celery_proof.proof.model.recording import RELAY, WEB, OwnedEffect, Owner, Recording, Site
 
 
-class Reference:
-    """What the baselines did. With two or more, a site may have a range of counts, and a field a constant value."""
+def compare_effects(
+    reference: Reference,
+    recording: Recording,
+    *,
+    disrupted: Collection[Owner],
+    rerun: Collection[Owner] = (),
+    excused: Collection[str] = (),
+) -> list[EffectDifference]:
+    """Return how a request differs from the baselines.
 
-    def __init__(
-        self,
-        recordings: Sequence[Recording],
-        ignored_tasks: Collection[str] = (),
-        web: str = "",
-        postponed_tasks: Collection[str] = (),
-        declared: Declarations | None = None,
-    ) -> None:
-        """`web` is the name of the web server's `[[process]]`."""
-        self._web = web
-        self.declared = declared or Declarations()
-        self.recordings = recordings
-        self.ignored_tasks = ignored_tasks
-        self.postponed_tasks = postponed_tasks
-        self.counter = ChangeCounter(recordings)
-        self.files = [RequestFiles(recording) for recording in recordings]
-        self._tallies = [self.counter.tally(recording) for recording in recordings]
-        # An example of each site's effects.
-        self.effects = {site: tally.effect for tallies in self._tallies for site, tally in tallies.items()}
-
-    def compare(
-        self,
-        recording: Recording,
-        *,
-        disrupted: Collection[Owner],
-        rerun: Collection[Owner] = (),
-        excused: Collection[str] = (),
-    ) -> list[EffectDifference]:
-        """Return how a request differs from the baselines.
-
-        `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
-        and only then are the server's usual effects compared. `rerun` names those that ran again. `excused` has the
-        targets and the `table.column`s that may be repeated.
-        """
-        return _Comparison(self, recording, disrupted, rerun, excused).list_differences()
-
-    def name_owner(self, owner: Owner) -> str:
-        """Return the name under which a report shows a task or the web server."""
-        return owner if isinstance(owner, str) else self._web
-
-    def is_stable(self, owner: Owner, site: str) -> bool:
-        """Return whether every baseline had a site equally often."""
-        counts = {len(recording.select_site(Site(owner, site))) for recording in self.recordings}
-        return len(counts) == 1
-
-    def find_caller(self, effect: Effect) -> str:
-        """Return the innermost calling line that distinguishes an effect from others on its source line, or "".
-
-        A receipt and a reminder are both mailed by one line of `notify()`. The lines that call it tell them apart.
-        """
-        stacks = [other.stack for other in self.effects.values() if other.where == effect.where]
-        calling_lines = effect.stack[1:]
-        for depth, line in enumerate(calling_lines, start=1):
-            is_shared = all(depth < len(stack) and stack[depth] == line for stack in stacks)
-            if not is_shared:
-                return line
-        return ""
-
-    def list_tallies(self, site: Site) -> list[Tally]:
-        """Return a known site's tally in each baseline. It is empty where the site did not occur."""
-        return [tallies.get(site) or Tally(self.effects[site]) for tallies in self._tallies]
-
-    def get_lowest_count(self, site: Site) -> int:
-        """Return the fewest effects that a usual site has in any baseline."""
-        return min(tally.count for tally in self.list_tallies(site))
-
-    def get_highest_count(self, site: Site) -> int:
-        """Return the most effects that a site has in any baseline, which is 0 for a new site."""
-        if site not in self.effects:
-            return 0
-        return max(tally.count for tally in self.list_tallies(site))
-
-    def has_varying_count(self, site: Site) -> bool:
-        """Return whether the baselines disagree on a site's count, as for a loop over all open orders."""
-        if site not in self.effects:
-            return False
-        counts = {tally.count for tally in self.list_tallies(site)}
-        return len(counts) > 1
+    `disrupted` names the tasks that were interrupted or ran again. It includes WEB if the web server was killed,
+    and only then are the server's usual effects compared. `rerun` names those that ran again. `excused` has the
+    targets and the `table.column`s that may be repeated.
+    """
+    return _Comparison(reference, recording, disrupted, rerun, excused).list_differences()
 
 
 class _Comparison:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import cached_property
 
 from celery_proof.proof.compare.actors import Actors
+from celery_proof.proof.compare.comparison import compare_effects
 from celery_proof.proof.compare.copies import keep_busiest_copies
 from celery_proof.proof.compare.sharing import Act, Attribution, Share
 from celery_proof.proof.compare.ticks import TickRoutine
@@ -113,7 +114,7 @@ class ObservedRequest:
             disrupted.update(self.usual.runs - self._count_bodies(crash))
         recording = self.recording if effects is None else self.recording._replace(effects=effects)
         reference = self.usual.with_one_copy.reference
-        differences = reference.compare(recording, disrupted=disrupted, rerun=rerun, excused=excused)
+        differences = compare_effects(reference, recording, disrupted=disrupted, rerun=rerun, excused=excused)
         if routine := self._routine:
             differences = [effect for effect in differences if not routine.explains(effect, recording.effects)]
         return list(map(self._explain_if_shared, differences))

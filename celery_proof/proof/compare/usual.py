@@ -1,6 +1,6 @@
 """Describe what a request *usually* does, which is what it does without a fault.
 
-The follower records a few such requests, the *baselines*, and keeps them in a `UsualRequest`. The proof plans its
+The surveyor records a few such requests, the *baselines*, and keeps them in a `UsualRequest`. The proof plans its
 faults from that, and compares each trial with its `reference`.
 
 An *operation* is the record of the start or the end of some effects, such as a commit's writes. A *site* is the place
@@ -17,10 +17,10 @@ from celery_proof.proof.compare.actors import WebProfile
 from celery_proof.proof.compare.baseline import Baseline
 from celery_proof.proof.compare.bookkeeping import find_bookkeeping, find_payments
 from celery_proof.proof.compare.claims import Claims
-from celery_proof.proof.compare.comparison import Reference
 from celery_proof.proof.compare.copies import find_equal_calls, keep_one_publication
 from celery_proof.proof.compare.patterns import Patterns
 from celery_proof.proof.compare.publications import Publications
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.compare.variation import list_variants
 from celery_proof.proof.compare.work import is_run_record, list_lasting_changes, precedes_lookups
 from celery_proof.proof.model.declarations import Declarations

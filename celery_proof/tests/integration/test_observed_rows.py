@@ -7,7 +7,8 @@ import pytest
 import sqlalchemy
 
 from celery_accounting.effects.sql.rows.reader import MAX_ROWS
-from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.compare.comparison import compare_effects
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.model.recording import OwnedEffect, Recording
 from tests.support.effects_bench import open_bench
 from tests.support.mariadb import mariadb
@@ -90,7 +91,7 @@ class Database:
         effects = self.record(body, 3)
         self.query(between)
         effects += self.record(body, 3)
-        differences = Reference(baselines).compare(Recording(effects), disrupted=["task"])
+        differences = compare_effects(Reference(baselines), Recording(effects), disrupted=["task"])
         return [f"{item.deviation} {item.doubt or ' '.join(item.changed)}" for item in differences]
 
 
@@ -205,7 +206,7 @@ def test_a_foreign_key_to_a_replaced_row_is_no_change_whatever_its_name(database
 def test_a_column_that_every_baseline_changes_is_missed_if_a_second_run_leaves_it(database):
     body = "sql('UPDATE orders SET n = {}, state = CURRENT_TIMESTAMP WHERE id = 1')"
     *baselines, crashed = (Recording(database.record(body.format(stock), 1)) for stock in (9, 8, 8))
-    (difference,) = Reference(baselines).compare(crashed, disrupted=["task"])
+    (difference,) = compare_effects(Reference(baselines), crashed, disrupted=["task"])
     assert (difference.deviation, difference.target) == ("altered", "orders (n)")
 
 
@@ -213,8 +214,8 @@ def test_a_column_that_every_baseline_changes_is_missed_if_a_second_run_leaves_i
 def test_a_clean_up_that_finds_nothing_is_no_loss_unless_its_task_was_disturbed(database):
     *baselines, last = (Recording(database.record("sql('DELETE FROM orders WHERE id = :id')", n)) for n in (1, 2, 9))
     last = last._replace(tasks={"task": 1})
-    assert Reference(baselines).compare(last, disrupted=[]) == []
-    assert [item.deviation for item in Reference(baselines).compare(last, disrupted=["task"])] == ["missing"]
+    assert compare_effects(Reference(baselines), last, disrupted=[]) == []
+    assert [item.deviation for item in compare_effects(Reference(baselines), last, disrupted=["task"])] == ["missing"]
 
 
 @on("postgres")

@@ -31,7 +31,8 @@ from pathlib import Path
 
 from celery_accounting.effects.hooks import install_hooks
 from experimento.journal.effects import EffectTail
-from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.compare.comparison import compare_effects
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.model.recording import OwnedEffect, Recording
 from celery_proof.proof.wording import format_difference
 
@@ -44,7 +45,7 @@ operations = [entry.operation for entry in EffectTail([Path("journal")], from_st
 add, remove = [OwnedEffect("task", operation.effects[0]) for operation in operations if operation.has_ended]
 reference = Reference([Recording([add], {})] * 2)
 for effects in ([], [add, add], [add, remove, add]):
-    differences = reference.compare(Recording(effects, {}), disrupted=["task"])
+    differences = compare_effects(reference, Recording(effects, {}), disrupted=["task"])
     print("; ".join(map(format_difference, differences)))
 """
 
@@ -63,7 +64,7 @@ def test_a_module_and_a_row_get_an_effect_recorded_compared_and_named(tmp_path):
     )
 
     assert output.splitlines() == [
-        "falta notes orders, shop.py:12",
-        "notes orders dos veces, shop.py:12",
+        "falta notes orders, shop.py:13",
+        "notes orders dos veces, shop.py:13",
         "",  # as in any store, deleting an item and adding it again does no harm
     ]

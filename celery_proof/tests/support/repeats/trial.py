@@ -11,7 +11,8 @@ from itertools import pairwise
 from typing import NamedTuple
 from xmlrpc.client import ServerProxy
 
-from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.compare.comparison import compare_effects
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.model.points import EffectDifference
 from celery_proof.proof.model.recording import WEB, OwnedEffect, Recording
 from celery_proof.tests.support.repeats.cases import Case, Variant
@@ -171,7 +172,7 @@ class _Proof:
         return gaps
 
     def compare(self):
-        return Reference(self._baselines[-2:]).compare(self._build_recording(), disrupted={_TASK})
+        return compare_effects(Reference(self._baselines[-2:]), self._build_recording(), disrupted={_TASK})
 
     def _build_recording(self):
         effects = []

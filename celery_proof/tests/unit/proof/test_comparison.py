@@ -7,7 +7,8 @@ import pytest
 
 from celery_accounting.effects.digests import Digests
 from celery_accounting.effects.record import Action, Effect, EffectKind
-from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.compare.comparison import compare_effects
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.model.recording import RELAY, WEB, OwnedEffect, Recording
 
 SQL, MAIL, PUBLISH = EffectKind.SQL, EffectKind.MAIL, EffectKind.PUBLISH
@@ -24,7 +25,7 @@ def update(line, item="row", **values):
 
 def compare(usual, crashed, *, disrupted=("task",), tasks=(), second=None, interrupted=()):
     reference = Reference([Recording(usual, dict(tasks)), Recording(second or usual, dict(tasks))])
-    differences = reference.compare(Recording(crashed, dict(tasks), interrupted), disrupted=disrupted)
+    differences = compare_effects(reference, Recording(crashed, dict(tasks), interrupted), disrupted=disrupted)
     return [f"{one.deviation} {one.where.partition(':')[2]}" for one in differences]
 
 
@@ -133,7 +134,7 @@ def test_a_cache_entry_that_a_second_run_changes_may_be_a_counter():
 
 def test_an_effect_of_a_shared_helper_names_its_caller():
     usual = [OwnedEffect("task", mail.effect._replace(stack=("util.py:3", f"tasks.py:{line}"))) for line in (7, 8)]
-    (difference,) = Reference([Recording(usual)]).compare(Recording(usual[:1]), disrupted=())
+    (difference,) = compare_effects(Reference([Recording(usual)]), Recording(usual[:1]), disrupted=())
     assert (difference.where, difference.caller) == ("util.py:3", "tasks.py:8")
 
 
@@ -166,7 +167,9 @@ def test_a_relay_makes_up_for_the_web_server_and_one_that_records_nothing_leaves
 @pytest.mark.parametrize(("runs", "is_missing"), [(1, True), (2, False)])
 def test_a_run_that_may_be_an_earlier_requests_does_not_make_up_for_a_publication(runs, is_missing):
     ended_before_its_task = Recording([effect(1, PUBLISH, target="next")])
-    differences = Reference([ended_before_its_task] * 2).compare(Recording([], {"next": runs}), disrupted=["task"])
+    differences = compare_effects(
+        Reference([ended_before_its_task] * 2), Recording([], {"next": runs}), disrupted=["task"]
+    )
     assert bool(differences) == is_missing
 
 
@@ -284,6 +287,6 @@ def test_a_repeated_pipeline_counts_only_the_command_that_it_is_named_after():
     expiry = effect(1, EffectKind.REDIS, Action.SET, "visits", target="EXPIRE visits")
     reference = Reference([Recording([increment, expiry], {})] * 2)
 
-    (repeat,) = reference.compare(Recording([increment, expiry] * 2, {}), disrupted=["task"])
+    (repeat,) = compare_effects(reference, Recording([increment, expiry] * 2, {}), disrupted=["task"])
 
     assert (repeat.target, repeat.count, repeat.expected) == ("INCRBY visits", 2, 1)

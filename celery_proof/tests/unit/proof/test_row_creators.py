@@ -4,7 +4,8 @@ import pytest
 
 from celery_accounting.effects.digests import NULL
 from celery_accounting.effects.record import Action, Effect, EffectKind, RowChange
-from celery_proof.proof.compare.comparison import Reference
+from celery_proof.proof.compare.comparison import compare_effects
+from celery_proof.proof.compare.reference import Reference
 from celery_proof.proof.model.recording import WEB, OwnedEffect, Recording
 
 TASK, OTHER = "task", "other"
@@ -36,7 +37,7 @@ def compare(usual, trial, *, disrupted=TASK, has_rerun=True):
 
     reference = Reference([record(usual, "1"), record(usual, "2")], web="web")
     rerun = [disrupted] if has_rerun else []
-    differences = reference.compare(record(trial, "3"), disrupted=[disrupted], rerun=rerun)
+    differences = compare_effects(reference, record(trial, "3"), disrupted=[disrupted], rerun=rerun)
     return [f"{difference.deviation} {difference.task}" for difference in differences]
 
 
