@@ -293,7 +293,7 @@ def _is_library(frame: FrameType) -> bool:
 
 
 def _is_plumbing(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).startswith(_PLUMBING)
+    return f"{frame.f_globals.get('__name__')}.".startswith(_PLUMBING)  # the dot lets a package match its own prefix
 
 
 def _was_edited(error: RoleError) -> bool:
