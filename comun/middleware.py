@@ -21,7 +21,7 @@ from werkzeug.exceptions import (
 )
 from werkzeug.wrappers import Request
 
-from comun.access import Environ, FrontEndPreflight, Guard, UnconfirmedClick, make_guard
+from comun.access import Environ, FrontEndPreflight, Guard, UnconfirmedClick
 from comun.errors import AcceptanceUncertain, SuiteError
 from comun.i18n.language import LANGUAGES, N_, _, use_language
 from comun.messages import Hop
@@ -104,24 +104,15 @@ def configure_app(app: Flask) -> None:
     app.register_error_handler(Exception, handle_error)
 
 
-def protect(
-    app: Flask,
-    *,
-    refusal: Guard | None = None,
-    beat: Callable[[object], object] = bool,
-    token: str = "",
-    allow_public: bool = False,
-) -> None:
+def protect(app: Flask, *, refusal: Guard, beat: Callable[[object], object] = bool) -> None:
     """Install the access guard and the WSGI middleware on an application.
 
     The guard is the first `before_request` hook, so no other hook can respond before it. Error handlers,
-    `after_request` hooks and signals still run for a refused request. Without `refusal`, the guard is that of `token`
-    and `allow_public`.
+    `after_request` hooks and signals still run for a refused request.
     """
-    find_refusal = refusal or make_guard(token=token, allow_public=allow_public)
 
     def refuse(environ: Environ) -> Response | None:
-        if error := find_refusal(environ):
+        if error := refusal(environ):
             if isinstance(error, UnconfirmedClick):
                 return _build_link_page(environ)
             if isinstance(error, FrontEndPreflight):
@@ -130,7 +121,7 @@ def protect(
         return None
 
     app.before_request_funcs.setdefault(None, []).insert(0, EnvironHook(refuse))
-    app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=beat, restrict_html=False)  # type: ignore[method-assign, assignment]
+    app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=beat)  # type: ignore[method-assign, assignment]
 
 
 def _build_link_page(environ: Environ) -> Response:
@@ -167,21 +158,17 @@ def _admit_preflight() -> Response | None:
     return current_app.make_default_options_response()
 
 
-def wrap_wsgi(
-    flask: Wsgi, *, refusal: Guard | None = None, beat: Callable[[object], object], restrict_html: bool = True
-) -> Wsgi:
+def wrap_wsgi(flask: Wsgi, *, beat: Callable[[object], object]) -> Wsgi:
     """Return WSGI middleware that selects the language and adds our headers to the responses of our routes.
 
-    The first request starts the process's heartbeat, so that it starts after the server has forked. With `refusal`,
-    refused requests never reach `flask`. If `restrict_html` is false, HTML responses get no `HEADERS` here: our pages
-    set them themselves, and other pages, such as a login form from a user's hook, must not be restricted.
+    The first request starts the process's heartbeat, so that it starts after the server has forked.
     """
 
     def answer(environ: Environ, start_response: Start) -> Iterable[bytes]:
         language = choose_language(environ)
 
         def start(status: str, headers: Headers, exc_info: Any = None) -> Any:
-            completed = add_own_headers(environ["PATH_INFO"], status, headers, language, restrict_html=restrict_html)
+            completed = add_own_headers(environ["PATH_INFO"], status, headers, language)
             if exc_info:
                 return start_response(status, completed, exc_info)
             # As Flask does, omit the optional argument: a user's middleware may not accept it.
@@ -189,21 +176,17 @@ def wrap_wsgi(
 
         language_context = use_language(language) if language else nullcontext()
         with language_context:  # all text is translated before streaming
-            error = refusal(environ) if refusal else None
-            if error:
-                return build_problem_response(error)(environ, start)
             beat(environ.get("SERVER_PORT"))
             return flask(environ, start)
 
     return answer
 
 
-def add_own_headers(
-    path: str, status: str, headers: Headers, language: str | None, *, restrict_html: bool = True
-) -> Headers:
+def add_own_headers(path: str, status: str, headers: Headers, language: str | None) -> Headers:
     """Add the security, cache and language headers to one of our responses.
 
-    A header that a view or a hook has set takes precedence.
+    A header that a view or a hook has set takes precedence. HTML responses get no `HEADERS` here: our pages set them
+    themselves, and other pages, such as a login form from a user's hook, must not be restricted.
     """
     present = {name.lower(): value for name, value in headers}
     content_type = present.get("content-type", "")
@@ -213,7 +196,7 @@ def add_own_headers(
     is_success = status[0] in "23"
     is_cacheable = is_success and path.startswith(CACHED_PREFIXES)
     added = HEADERS if is_cacheable else NO_STORE
-    if not restrict_html and content_type.startswith("text/html"):
+    if content_type.startswith("text/html"):
         added = [header for header in added if header not in HEADERS]
     if language and not (is_success and path.startswith(UNTRANSLATED_PREFIXES)):
         headers = [("Vary", "Accept-Language"), *headers]

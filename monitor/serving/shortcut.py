@@ -109,7 +109,7 @@ class Shortcut:
     def __init__(self, wsgi: Wsgi, accept: Accept, refusal: Guard | None = None) -> None:
         self._current_app = wsgi.resolve if type(wsgi) is LateBound else lambda: wsgi
         self._accept = accept
-        self._middleware = wrap_wsgi(_Dispatch, beat=bool, restrict_html=False)
+        self._middleware = wrap_wsgi(_Dispatch, beat=bool)
         self._trap: Any = _ContextTrap()
         self._is_off = False
         self._is_compared = False  # in this iteration of the event loop
@@ -272,11 +272,10 @@ def _list_app_wide(by_blueprint: Mapping[str | None, Any]) -> list[Any]:
 
 
 def _get_wrapped(wsgi: object, middleware: Any) -> object:
-    """Return the application inside `wsgi` if that is another instance of our middleware, without its own guard."""
+    """Return the application inside `wsgi` if that is another instance of our middleware."""
     if type(wsgi) is not FunctionType or wsgi.__code__ is not middleware.__code__:
         return None
-    variables = inspect.getclosurevars(wsgi).nonlocals
-    return None if variables["refusal"] else variables["flask"]
+    return inspect.getclosurevars(wsgi).nonlocals["flask"]
 
 
 def _find_changed_attributes(app: Flask) -> Iterator[str]:

@@ -307,7 +307,7 @@ class PanelStub:
 
     def make_app(self) -> Flask:
         app = Flask("panel_stub", template_folder=str(PANEL / "templates"), static_folder=str(PANEL / "static"))
-        app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=lambda _: None, beat=lambda _: None)  # type: ignore[method-assign, assignment]
+        app.wsgi_app = wrap_wsgi(app.wsgi_app, beat=lambda _: None)  # type: ignore[method-assign, assignment]
         app.get("/")(pages.render_panel)
         app.get("/api/state")(self._state)
         app.get("/api/targets")(self._targets)

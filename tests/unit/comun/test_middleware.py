@@ -7,7 +7,7 @@ from flask import Flask
 
 from comun.access import make_guard
 from comun.i18n.language import current
-from comun.middleware import wrap_wsgi
+from comun.middleware import protect
 from monitor.web import create_app
 
 
@@ -18,13 +18,13 @@ class Answer(NamedTuple):
 
 
 APP: Flask = create_app(intake=cast(Any, None), outbox=cast(Any, None), results=cast(Any, None))
+protect(APP, refusal=make_guard(token="", allow_public=False))
 
 
 def answer(environ: dict[str, Any]) -> Answer:
     """What a server would send."""
     told: list[Any] = []
-    wsgi = wrap_wsgi(APP.wsgi_app, refusal=make_guard(token="", allow_public=False), beat=lambda _: None)
-    body = b"".join(wsgi(environ, lambda status, headers, exc_info=None: told.extend((status, headers))))
+    body = b"".join(APP.wsgi_app(environ, lambda status, headers, exc_info=None: told.extend((status, headers))))
     return Answer(told[0], told[1], body)
 
 

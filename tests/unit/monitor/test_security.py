@@ -7,7 +7,7 @@ from flask.testing import FlaskClient
 from comun.access import is_local, make_guard
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from comun.middleware import build_problem_response, wrap_wsgi
+from comun.middleware import build_problem_response, protect
 
 TOKEN = "0123456789abcdef"  # noqa: S105 the tests' own
 
@@ -16,9 +16,9 @@ def client(token: str = "", allow_public: bool = False) -> FlaskClient:
     app = Flask(__name__)
     app.register_error_handler(Exception, build_problem_response)
     for path in ("/status", "/health/live", "/api/state", "/badge/availability.svg"):
-        app.add_url_rule(path, path, lambda: "ok")
+        app.add_url_rule(path, path, lambda: {"ok": True})
     refusal = make_guard(token=token, allow_public=allow_public, hosts=("0.0.0.0", "Monitor.ejemplo.org"))  # noqa: S104
-    app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=refusal, beat=lambda _: None)
+    protect(app, refusal=refusal)
     return app.test_client()
 
 

@@ -174,7 +174,7 @@ ACCEPT = "        check_id = await enqueue_check()\n"
 RETURN = 'return build_json_response({"status": ENQUEUED, "id": check_id}, location=f"/status/{check_id}")'
 ROUTE, HANDLER = '    @app.get("/status")\n', "    async def request_check("
 AUTHENTICATE = 'flask.request.headers.get("X-Key") or flask.abort(401)'
-GUARD, MIDDLEWARE = "        if error := find_refusal(environ):\n", "        language = choose_language(environ)\n"
+GUARD, MIDDLEWARE = "        if error := refusal(environ):\n", "        language = choose_language(environ)\n"
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from flask import Flask
 from flask.testing import FlaskClient
 
 from comun.access import make_guard
-from comun.middleware import wrap_wsgi
+from comun.middleware import protect
 from experimento.stats.metrics import MetricKind
 from monitor.web import create_app
 from observatorio.panel.responses import REQUIREMENT_KINDS
@@ -189,7 +189,7 @@ def make_client(runs: Path, process: Process, token: str = "", *, public: bool =
     sources = RunSources(Runs(runs), cast(RunProcess, process), has_token=bool(token))
     app.register_blueprint(make_runs_api(sources))
     refusal = make_guard(token=token, allow_public=public)
-    app.wsgi_app = wrap_wsgi(app.wsgi_app, refusal=refusal, beat=lambda _: None)  # type: ignore[method-assign, assignment]
+    protect(app, refusal=refusal)
     return app.test_client()
 
 
