@@ -12,8 +12,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TextIO
 
-import orjson
-
 from comun import files, formats, run_names
 from comun.errors import AccessDenied, ConfigurationError, SuiteError
 from comun.i18n.language import N_, _
@@ -122,20 +120,12 @@ class Record(NamedTuple):
     @classmethod
     def from_line(cls, line: str) -> Self:
         """Parse a line. Raises ValueError, KeyError or TypeError if it is not a record."""
-        fields = decode_line(line)
+        fields = DECODER.decode(line)
         validate(fields, RecordLine)
         fields["outcome"] = RequestOutcome(fields["outcome"])
         if fields.get("no_value") is not None:
             fields["no_value"] = NoValue(fields["no_value"])
         return cls(**fields)
-
-
-def decode_line(line: str) -> Any:
-    """Decode as `DECODER` does, but several times as fast if the line has no stored message."""
-    try:
-        return DECODER.decode(line) if '"args"' in line else orjson.loads(line)
-    except orjson.JSONDecodeError:  # it also refuses NaN and lone surrogates, for which `validate` names the field
-        return DECODER.decode(line)
 
 
 def write_records(file: TextIO, records: Iterable[Record]) -> None:

@@ -9,6 +9,8 @@ from itertools import starmap
 from pathlib import Path
 from typing import NamedTuple, cast
 
+import orjson
+
 from comun import files, formats
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
@@ -174,13 +176,13 @@ def _read_by_id[T](run: Path, parse: Callable[[str], tuple[str, T]]) -> dict[str
 
 
 def _parse_end(line: str) -> tuple[str, EndBounds | None]:
-    fields = validate(records.decode_line(line), TrailLine)
+    fields = validate(orjson.loads(line), TrailLine)
     bounds = fields.get("ended")
     return fields["id"], EndBounds(bounds["earliest"], bounds["latest"]) if bounds else None
 
 
 def _parse_line(hops: int, line: str) -> tuple[str, Trail]:
-    fields = validate(records.decode_line(line), TrailLine)
+    fields = validate(orjson.loads(line), TrailLine)
     status = fields["status"]
     times = tuple(fields["trail"])
     if len(times) != hops:
