@@ -42,12 +42,10 @@ _STEADY_IDLE = 2  # seconds; a worker sends a BRPOP every second
 _REFUSED = (NotFound, AccessRefused, redis.ResponseError)
 
 
-def take_survey(
-    address: BrokerAddress, expected: int = 0, *, previous: Survey | None = None, use_remote_control: bool = True
-) -> Survey:
+def take_survey(address: BrokerAddress, *, previous: Survey | None = None, use_remote_control: bool = True) -> Survey:
     """Survey the workers, which takes a few seconds. Raises StoreUnavailable or ConfigurationError.
 
-    If fewer than `expected` answer, or fewer than in the `previous` survey, they are asked again and given more time.
+    If fewer answer than in the `previous` survey, they are asked again and given more time.
     """
     started = time.monotonic()
     previous = previous or Survey(started)
@@ -55,7 +53,7 @@ def take_survey(
     with connect(address.without_restoring()) as connection:
         if use_remote_control:
             with suppress(*_REFUSED), open_remote_control(connection) as control:
-                workers = tuple(_inspect_workers(control, expected, previous, started))
+                workers = tuple(_inspect_workers(control, previous, started))
         workers = workers or _collect_heartbeats(connection, address)
     survey = Survey(started, workers)
     if not address.is_redis:
@@ -110,11 +108,11 @@ def _measure_queues(address: BrokerAddress, queues: Collection[str]) -> dict[str
         return {queue: QueueState(measure_queue(client, channel, queue), 0) for queue in queues}
 
 
-def _inspect_workers(control: RemoteControl, expected: int, previous: Survey, now: float) -> Iterator[WorkerStatus]:
+def _inspect_workers(control: RemoteControl, previous: Survey, now: float) -> Iterator[WorkerStatus]:
     """Yield the workers that answer every `inspect` query."""
     known = {worker.name: worker for worker in previous.workers if worker.has_answered}
-    if len(queues := control.ask_all("active_queues")) < (expected := max(expected, len(known))):
-        queues |= control.ask_all("active_queues", expected)
+    if len(queues := control.ask_all("active_queues")) < len(known):
+        queues |= control.ask_all("active_queues", len(known))
     reserved = control.ask(list(queues), "reserved", safe=True)
     active = control.ask(list(reserved), "active", safe=True)
     stats = control.ask(list(active), "stats")

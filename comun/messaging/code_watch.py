@@ -155,7 +155,7 @@ class CodeWatch:
         for error in role_errors.read_errors(self._client):
             is_earlier = error.role == self._role.id and error.at < self._loaded
             if is_earlier and (error.kind is not ErrorKind.STUCK or _was_edited(error)):
-                role_errors.expire_error(self._client, self._role, 0)
+                role_errors.remove_error(self._client, self._role)
 
     def _report_stuck_call(self) -> None:
         self._samples.append(self._sample_stacks())
@@ -164,7 +164,7 @@ class CodeWatch:
             error = RoleError(self._role.id, ErrorKind.STUCK, "", places, time.time(), self._loaded)
             role_errors.write_error(self._client, error, _STUCK_LIFETIME)
         elif self._is_stuck:
-            role_errors.expire_error(self._client, self._role, 0)
+            role_errors.remove_error(self._client, self._role)
             self._is_stuck = False
 
     def _sample_stacks(self) -> dict[int, Stack]:

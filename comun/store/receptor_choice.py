@@ -170,11 +170,9 @@ def decode(text: str | None) -> Choice | None:
     return entries.decode_single(store.RECEPTOR_MODEL, text, _decode_choice)
 
 
-def choose(
-    client: redis.Redis, model: Model | Component, *, configured: str, portion: int | None = None, since: float = 0.0
-) -> None:
+def choose(client: redis.Redis, model: Model | Component, *, configured: str, since: float = 0.0) -> None:
     """Make `model` the active receptor. Its schedule starts now, or at `since`. Raises StoreUnavailable."""
-    choice = _make_choice(model, configured, portion, selected=True)
+    choice = _make_choice(model, configured, portion=None, selected=True)
     with store.translate_errors():
         client.set(store.RECEPTOR_MODEL, choice._replace(since=since or choice.since).encode())
 

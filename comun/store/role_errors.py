@@ -181,10 +181,10 @@ def write_error(client: redis.Redis, error: RoleError, lifetime: int = LIFETIME)
         client.set(KEYS[_ROLES[error.role]], json.dumps(error.to_json()), ex=lifetime)
 
 
-def expire_error(client: redis.Redis, role: Role, seconds: int) -> None:
-    """Remove a role's error after this time; at once if it is 0. Raises StoreUnavailable."""
+def remove_error(client: redis.Redis, role: Role) -> None:
+    """Remove a role's error. Raises StoreUnavailable."""
     with store.translate_errors():
-        client.expire(KEYS[role], seconds)
+        client.expire(KEYS[role], 0)
 
 
 def read_errors(client: redis.Redis) -> list[RoleError]:

@@ -29,7 +29,6 @@ class Child:
         self.restarts = -1
         self.state = "stopped"
         self.since = time.time()
-        self.born = 0.0  # monotonic seconds
         self.ready_at: float | None = None  # monotonic seconds
         self.ready = asyncio.Event()
         self.ever_ready = False
@@ -77,7 +76,6 @@ class Child:
     async def start(self) -> None:
         """Start the process. Must run in the main thread: the parent-death signal is tied to the starting thread."""
         self.restarts += 1
-        self.born = time.monotonic()
         self.ready_at = None
         self.ready.clear()
         self.reloading = False

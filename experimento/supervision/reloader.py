@@ -5,7 +5,7 @@ import os
 import time
 import traceback
 import warnings
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
 from contextlib import aclosing, suppress
 from importlib.util import cache_from_source
 from pathlib import Path
@@ -13,7 +13,7 @@ from pathlib import Path
 import redis
 from watchfiles import Change, awatch
 
-from comun.errors import ConfigurationError, StoreUnavailable
+from comun.errors import StoreUnavailable
 from comun.i18n.language import _
 from comun.installation import ROOT
 from comun.messages import Role
@@ -39,19 +39,16 @@ class Reloader:
         self,
         roots: Iterable[Path],
         ignored: Iterable[Path] = (),
-        files: Mapping[Path, Callable[[], object]] | None = None,
         client: redis.Redis | None = None,
         fixed_files: Iterable[Path] = (),
     ) -> None:
-        """`files` are further files to watch, each with a function that raises ConfigurationError if it is invalid.
+        """With the store's `client`, `status` and the panel show a syntax error too.
 
-        With the store's `client`, `status` and the panel show a syntax error too. An edit of one of the
-        `fixed_files` only gets a notice, since they are read once.
+        An edit of one of the `fixed_files` only gets a notice, since they are read once.
         """
         self._client = client
         self._defaults = edited_defaults.EditedDefaults(client)
         self._fixed_files = {path.resolve() for path in fixed_files}
-        self._files = {path.resolve(): check for path, check in (files or {}).items()}
         self._roots = {root.resolve() for root in roots}
         self._ignored = {path.resolve() for path in ignored}
 
@@ -67,7 +64,6 @@ class Reloader:
                         continue
                     pending |= changed - fixed
                     errors = await asyncio.to_thread(self._check_syntax, pending)
-                    errors = errors or await asyncio.to_thread(self._check_files)
                     errors = errors or await self._check_defaults(pending, say)
                     if errors:
                         say(_("No se recarga: sigue en marcha el código anterior.\n{errors}", errors=errors))
@@ -108,32 +104,22 @@ class Reloader:
             with suppress(StoreUnavailable):
                 write_error(self._client, build_error(role, exc, time.time(), ErrorKind.NOT_RELOADED))
 
-    def _check_files(self) -> str:
-        """Check the further files after any change, because the restarted processes would read them again."""
-        try:
-            for check in self._files.values():
-                check()
-        except ConfigurationError as exc:
-            return str(exc)
-        return ""
-
     async def _watch_changes(self) -> AsyncGenerator[set[Path]]:
         """Yield each group of changed source files. Raises OSError and RuntimeError as watchfiles does."""
         known: set[Path] | None = None
-        files = self._files.keys() | self._fixed_files
         while True:
             directories = await asyncio.to_thread(self._list_directories)
             if known is not None and (moved_in := _list_sources(directories - known)):
                 yield moved_in
             known = directories
             try:
-                watched = directories | {path.parent for path in files if path.parent.is_dir()}
+                watched = directories | {path.parent for path in self._fixed_files if path.parent.is_dir()}
                 watcher = awatch(*watched, watch_filter=None, recursive=False, ignore_permission_denied=True)
                 async with aclosing(watcher):
                     async for events in watcher:
                         paths = {Path(path) for _change, path in events}
                         sources = {path for path in paths if path.parent in known and _is_source(path)}
-                        if changed := sources | (paths & files):
+                        if changed := sources | (paths & self._fixed_files):
                             yield changed
                         if any(change is Change.added and self._is_watched(Path(path)) for change, path in events):
                             break

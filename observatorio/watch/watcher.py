@@ -1,6 +1,5 @@
 """A once-a-second loop in the leading monitor worker, which records state changes, restarts and outages."""
 
-import logging
 import time
 from collections.abc import Iterable
 from typing import cast
@@ -23,7 +22,6 @@ from observatorio.watch.targets.follower import LONGEST_STALL, TargetWatcher
 from observatorio.watch.targets.journal import Journal
 from observatorio.watch.worker_restarts import detect_restarts, is_reported, read_send_time
 
-log = logging.getLogger(__name__)
 TICK = 1.0  # seconds between polls
 
 

@@ -65,23 +65,11 @@ class Service:
         """Send an alert to all recipients. Raises RecipientsFailed or requests' error."""
         self.resume(alert, set(), ())
 
-    def send(self, alert: Mapping[str, Any], timeout: float) -> str | None:
-        """Send an alert once. Return None on success, otherwise the reason, or raise requests' error.
-
-        `timeout` is in seconds.
-        """
-        try:
-            self.resume(alert, set(), (), timeout)
-        except RecipientsFailed as exc:
-            return str(exc)
-        return None
-
     def resume(
         self,
         alert: Mapping[str, Any],
         receipts: set[str],
         resting: Collection[str],
-        timeout: float | None = None,
         *,
         checkpoint: Callable[[], None] | None = None,
     ) -> None:
@@ -89,7 +77,7 @@ class Service:
         if self._renewal.is_due(time.monotonic()):
             self._replace_plugin()
         try:
-            self._send_alert(alert, receipts, resting, timeout, checkpoint=checkpoint)
+            self._send_alert(alert, receipts, resting, checkpoint=checkpoint)
         except RecipientsFailed as exc:
             forget_unencrypted_rooms(self._plugin)
             self._plan_renewal(exc)
@@ -139,21 +127,20 @@ class Service:
         alert: Mapping[str, Any],
         receipts: set[str],
         resting: Collection[str],
-        timeout: float | None,
         *,
         checkpoint: Callable[[], None] | None,
     ) -> None:
         send_message = partial(self._send_message, alert, receipts=receipts, resting=resting, checkpoint=checkpoint)
         if self._pager is None:
-            send_message(_choose_type(alert), timeout=timeout)
+            send_message(_choose_type(alert))
             return
         failures = []
         for suffix, is_open in plan_keys(alert).items():
             self._pager.select_incident(alert, suffix)
             try:
                 for step in list_steps(alert, is_open=is_open):
-                    if not self._pager.update_by_alias(step, build_message(alert), timeout or PAGER_TIMEOUT):
-                        send_message(step, timeout=timeout, key_suffix=suffix)
+                    if not self._pager.update_by_alias(step, build_message(alert), PAGER_TIMEOUT):
+                        send_message(step, key_suffix=suffix)
             except OSError as exc:  # a service may refuse to close a key that it never got; still close the other
                 failures.append(exc)
         if failures:
@@ -165,7 +152,6 @@ class Service:
         notify_type: apprise.NotifyType,
         receipts: set[str],
         resting: Collection[str],
-        timeout: float | None,
         *,
         checkpoint: Callable[[], None] | None,
         key_suffix: str = "",
@@ -177,7 +163,7 @@ class Service:
         while True:
             tracker = RecipientTracker(self._url, step, receipts, {*resting, *failed}, checkpoint)
             with tracker.following():
-                status = self._notify(title, body, notify_type, timeout or TIMEOUT * max(1, len(self._plugin)))
+                status = self._notify(title, body, notify_type, TIMEOUT * max(1, len(self._plugin)))
             self._uses_http |= tracker.has_used_http
             if status is apprise.AppriseResultStatus.SUCCESS:
                 break

@@ -20,7 +20,7 @@ from observatorio.watch.alerts.delivery import (
     name_subject,
 )
 from observatorio.watch.targets.alerts import Alert
-from observatorio.watch.targets.codec import decode_state, encode_state
+from observatorio.watch.targets.codec import decode_state
 from observatorio.watch.targets.events import ROLES, Event
 from observatorio.watch.targets.state import TargetState
 
@@ -46,21 +46,14 @@ class Journal:
         return decode_receptor(entries.fetch_reply(self._client, "GET", store.RECEPTOR))
 
     def write(
-        self,
-        *,
-        receptor: TargetState | None = None,
-        events: Sequence[Event] = (),
-        alerts: Sequence[Alert] = (),
-        channels: Iterable[str] = (),
+        self, *, events: Sequence[Event] = (), alerts: Sequence[Alert] = (), channels: Iterable[str] = ()
     ) -> None:
-        """Atomically store the receptor's state, add events, and queue alerts for each channel.
+        """Atomically add events, and queue alerts for each channel.
 
         Not idempotent: a retry after a lost reply adds the entries twice. Raises StoreUnavailable.
         """
         with store.translate_errors():
             pipe = self._client.pipeline()
-            if receptor is not None:
-                pipe.set(store.RECEPTOR, encode_state(receptor))
             for command in build_commands(events, alerts, channels):
                 pipe.execute_command(*command)  # type: ignore[no-untyped-call]
             pipe.execute()

@@ -8,12 +8,7 @@ from comun.errors import exit_if_misconfigured
 from comun.messages import Role
 from comun.store.lease import Lease
 from comun.store.retry import Loop, start_periodic
-from observatorio.watch.alerts.channels import (
-    ATTEMPTS,
-    FIRST_PAUSE,
-    LONGEST_PAUSE,
-    channels,
-)
+from observatorio.watch.alerts.channels import ATTEMPTS, FIRST_PAUSE, LONGEST_PAUSE, channels
 from observatorio.watch.alerts.courier import Courier
 from observatorio.watch.alerts.delivery import is_pager
 from observatorio.watch.targets.alerts import Alert
@@ -44,8 +39,6 @@ class Notifier:
     ) -> None:
         """Nothing is delivered until `is_ready`: the watcher first looks at what a changed channel has queued."""
         self._name = name
-        self._deliver = deliver
-        self._journal = journal
         self._lease = lease
         self._is_ready = is_ready
         backlog = StoredBacklog(journal, name, per_incident=is_pager(deliver))
