@@ -47,11 +47,6 @@ def canonical(name: str) -> str:
     return as_uuid(name) or name
 
 
-def uuid_bytes(name: str) -> bytes:
-    """Return the 16 bytes of a UUID in its canonical spelling."""
-    return bytes.fromhex(name.replace("-", ""))
-
-
 def id_text(value: object) -> str:
     """Return a value from a database or Redis as an id. Sixteen bytes that are not printable text are a UUID."""
     if not isinstance(value, bytes | bytearray | memoryview):

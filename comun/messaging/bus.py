@@ -223,14 +223,14 @@ class Bus:
         self._progress += 1
 
     def _start_heartbeat(self) -> None:
-        self._heartbeat = heartbeat.start(
+        self._heartbeat = heartbeat.make_loop(
             self.store,
             self._role.id,
             self._count_progress,
-            self._list_unacknowledged_checks,
-            self._list_queues,
+            in_hand=self._list_unacknowledged_checks,
+            queues=self._list_queues,
             fields=self.beat_fields,
-        )
+        ).start()
 
     def _list_queues(self) -> dict[str, bool]:
         """Return the suite's queues that this worker consumes, and whether it has the tasks of each."""

@@ -99,19 +99,6 @@ def record_silence(client: redis.Redis, role: str, last_beat: float, end: float)
         timeline.record_fault(client, paused_at, role=role, lasted=end - paused_at)
 
 
-def start(
-    client: redis.Redis,
-    role: str,
-    done: Callable[[], int],
-    in_hand: Callable[[], Sequence[str]] = tuple,
-    queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
-    *,
-    fields: Mapping[str, str] | None = None,
-) -> Loop:
-    """Start a heartbeat loop and return it."""
-    return make_loop(client, role, done, in_hand=in_hand, queues=queues, fields=fields).start()
-
-
 def make_server_callback(
     client: redis.Redis, role: str, *on_start: Callable[[], object], fields: Mapping[str, str] | None = None
 ) -> Callable[[object], object]:

@@ -303,7 +303,7 @@ class Outbox:
         """Return those of `ids` that have no stored result."""
         pipe = self._client.pipeline(transaction=False)
         for check_id in ids:
-            pipe.hexists(f"{store.RESULTS}{requested_at(check_id) // 1_000_000}", check_id)
+            pipe.hexists(make_result_key(check_id), check_id)
         return [check_id for check_id, has_ended in zip(ids, entries.fetch_replies(pipe), strict=True) if not has_ended]
 
     def all_ids(self) -> list[str]:

@@ -16,7 +16,8 @@ from comun.brokers.connection import connect, make_redis_client, translate_error
 from comun.config import addresses
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
-from comun.inputs.id_spelling import as_uuid, canonical, id_text, other_spellings, uuid_bytes
+from comun.ids import to_bytes
+from comun.inputs.id_spelling import as_uuid, canonical, id_text, other_spellings
 from comun.text import clean
 from experimento.sources.effects import Effects, EffectSource
 
@@ -75,9 +76,7 @@ class RedisWitness(EffectSource):
 def _read_keys(client: Any, key: str, ids: Sequence[str]) -> Effects:
     lifetimes = _read_lifetimes(client, key, [[request.encode()] for request in ids])
     missing = [index for index, ttl in enumerate(lifetimes) if ttl == _NO_KEY and as_uuid(ids[index])]
-    spellings = [
-        [*map(str.encode, other_spellings(ids[index])), uuid_bytes(canonical(ids[index]))] for index in missing
-    ]
+    spellings = [[*map(str.encode, other_spellings(ids[index])), to_bytes(canonical(ids[index]))] for index in missing]
     for index, ttl in zip(missing, _read_lifetimes(client, key, spellings), strict=True):
         lifetimes[index] = ttl
     effects = Effects({request: int(ttl != _NO_KEY) for request, ttl in zip(ids, lifetimes, strict=True)}, counts=False)

@@ -17,7 +17,8 @@ from urllib.request import url2pathname
 
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.language import _
-from comun.inputs.id_spelling import TEXT_FORMS, as_uuid, canonical, id_text, uuid_bytes
+from comun.ids import to_bytes
+from comun.inputs.id_spelling import TEXT_FORMS, as_uuid, canonical, id_text
 from comun.installation import install_command
 from comun.text import clean
 from experimento.sources.effects import Effects, EffectSource
@@ -31,7 +32,7 @@ _PAUSE = 0.005  # seconds between two of them
 _SETTLING = 2.0  # seconds without a write, after which a lock on an SQLite file is unlikely to stop one
 _BATCH_SIZE = 500  # ids per query: older SQLite builds allow 999 parameters
 _BARE_UUID = (32, 36)  # characters, without and with hyphens
-_FORMS: tuple[_Form, ...] = (*TEXT_FORMS, uuid_bytes)
+_FORMS: tuple[_Form, ...] = (*TEXT_FORMS, to_bytes)
 _SQLITE_HEADER = 100  # bytes, with a counter of the commits
 _SQLITE_STEPS = 1_000_000  # of a query, between two looks at the clock
 _IN_IDS = re.compile(r"\bIN\s*(?::ids\b|\(\s*:ids\s*\))", re.IGNORECASE)

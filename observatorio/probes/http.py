@@ -3,7 +3,6 @@
 import asyncio
 import re
 import time
-from collections.abc import Mapping
 from functools import partial
 
 import aiohttp
@@ -12,7 +11,7 @@ from yarl import URL
 from comun.causes import Cause, Code, Obstacle
 from comun.checks import Reading
 from comun.config.receptor_model import Component
-from comun.config.targets import Conditions, Target
+from comun.config.targets import Target
 from comun.http import client, conditions
 from comun.http.body import BODY_LIMIT, SHORT_BODY
 from comun.http.connection import Connection, Destination
@@ -49,39 +48,25 @@ _OUTAGE_TITLE = re.compile(
 class HttpProbe(Probe):
     """Sends a request on a new connection, so that every check also tests the connection and the TLS handshake."""
 
-    def __init__(
-        self,
-        url: str,
-        headers: Mapping[str, str],
-        wanted: Conditions,
-        unused_body: int,
-        *,
-        timeout: float | None = None,
-        may_leave_origin: bool = False,
-        method: str = "GET",
-        body: bytes | None = None,
-    ) -> None:
-        """`unused_body` is the number of bytes to keep if no condition needs the body. `timeout` is in seconds.
+    grace = _GRACE
 
-        Raises ConfigurationError for an invalid URL, or an invalid proxy or certificate variable.
-        """
+    def __init__(self, target: Target, url: str) -> None:
+        """Raises ConfigurationError for an invalid URL, or an invalid proxy or certificate variable."""
         self._url = client.parse_url(url)
         self.host = self._url.host or ""
         self._destination = Destination()
         self._destination.route(self._url)
-        user_names = {name.lower() for name in headers}
-        self._headers = {name: value for name, value in _HEADERS.items() if name.lower() not in user_names} | dict(
-            headers
-        )
-        self._foreign_headers = _HEADERS if may_leave_origin else None
-        self._method = method
-        self._body = body
-        self._conditions = wanted
-        self._needs_body = conditions.needs_body(wanted)
-        self._discard_after = None if self._needs_body else unused_body
-        self._timeout = timeout
-        self.grace = _GRACE if timeout else 0.0
-        half_limits = [limit / 2 for limit in (timeout, wanted.max_latency) if limit]
+        user_names = {name.lower() for name, _value in target.headers}
+        default_headers = {name: value for name, value in _HEADERS.items() if name.lower() not in user_names}
+        self._headers = default_headers | dict(target.headers)
+        self._foreign_headers = _HEADERS if target.external_redirects else None
+        self._method = target.method
+        self._body = target.body
+        self._conditions = target.conditions
+        self._needs_body = conditions.needs_body(target.conditions)
+        self._discard_after = None if self._needs_body else UNUSED_BODY_LIMIT
+        self._timeout = target.timeout
+        half_limits = [limit / 2 for limit in (target.timeout, target.conditions.max_latency) if limit]
         self._stream_wait = min([STREAM_WAIT, *half_limits])
         self._is_partly_read = False  # the latest run succeeded without reaching the end of the body
 
@@ -196,16 +181,7 @@ class HttpProbe(Probe):
 
 
 def build_probe(target: Target, component: Component) -> Probe:
-    return HttpProbe(
-        component.target,
-        dict(target.headers),
-        target.conditions,
-        UNUSED_BODY_LIMIT,
-        timeout=target.timeout,
-        may_leave_origin=target.external_redirects,
-        method=target.method,
-        body=target.body,
-    )
+    return HttpProbe(target, component.target)
 
 
 def _is_document(media_type: str, body: bytes) -> bool:

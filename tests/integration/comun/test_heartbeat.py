@@ -25,7 +25,7 @@ def test_an_answer_that_nobody_expects_does_not_end_the_heartbeat(broker_url: st
             raise redis.ResponseError("nobody expects it")
         return 7
 
-    loop = heartbeat.start(client, "platform", done)
+    loop = heartbeat.make_loop(client, "platform", done).start()
     try:
         assert wait_until(lambda: list_failing_loops().get("heartbeat-platform"), timeout=20) == "ResponseError"
         broken = False
@@ -46,7 +46,7 @@ def test_a_beat_counts_what_the_broker_refused_the_process(broker_url: str) -> N
     client = store.connect(broker_url)
     client.config_set("maxmemory", 1)
     before = store.refusals["OOM"]
-    loop = heartbeat.start(client, "callcenter", lambda: 0)
+    loop = heartbeat.make_loop(client, "callcenter", lambda: 0).start()
     try:
         wait_until(lambda: store.refusals["OOM"] > before, timeout=20)  # its own beats, among others
         client.config_set("maxmemory", 0)
@@ -61,7 +61,7 @@ import os, sys
 from comun import store
 from comun.store import heartbeat
 client = store.connect(sys.argv[1])
-heartbeat.start(client, "platform", lambda: 0)
+heartbeat.make_loop(client, "platform", lambda: 0).start()
 while not heartbeat.read_beats(client):
     pass
 print("beats", flush=True)
