@@ -6,6 +6,7 @@ while there is no leader or no broker, and wall clock changes do not affect it (
 
 from collections.abc import Sequence
 from enum import IntEnum
+from itertools import batched
 from typing import Any, NamedTuple, cast
 
 import orjson
@@ -167,8 +168,7 @@ class Outbox:
         """Return the state of each group of ids, which spaces separate. Raises StoreUnavailable."""
         states = []
         with store.translate_errors():
-            for start in range(0, len(groups), _GROUPS_PER_CALL):
-                chunk = groups[start : start + _GROUPS_PER_CALL]
+            for chunk in batched(groups, _GROUPS_PER_CALL, strict=False):
                 states += self._read_group_states(store.INTAKE_GROUPS, store.OUTBOX, *chunk)
         return list(map(GroupState, states))
 
@@ -218,10 +218,9 @@ class Outbox:
     def in_flight(self, ids: Sequence[str]) -> list[str]:
         """Return those of `ids` that are in flight."""
         pending: list[str] = []
-        for start in range(0, len(ids), _CHUNK):
-            chunk = list(ids[start : start + _CHUNK])
+        for chunk in batched(ids, _CHUNK, strict=False):
             with store.translate_errors():
-                scores = self._client.zmscore(store.OUTBOX, chunk)
+                scores = self._client.zmscore(store.OUTBOX, list(chunk))
             pending += [check_id for check_id, score in zip(chunk, scores, strict=True) if score is not None]
         return pending
 
@@ -261,9 +260,8 @@ class Outbox:
     def finish(self, ids: Sequence[str]) -> None:
         """Remove the checks whose results are in this store, and update `latest_ended`."""
         with store.translate_errors():
-            for first in range(0, len(ids), _CHUNK):
-                keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS)
-                self._finish(*keys, *ids[first : first + _CHUNK])
+            for chunk in batched(ids, _CHUNK, strict=False):
+                self._finish(store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS, *chunk)
 
     def replace_results(self, checks: Sequence[Check]) -> None:
         """Overwrite the stored results of these checks, unless they were trimmed. Raises StoreUnavailable."""

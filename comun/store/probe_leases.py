@@ -4,6 +4,7 @@ A lease ends at a time of the outbox clock, so it is unaffected by wall clocks a
 """
 
 from collections.abc import Sequence
+from itertools import batched
 
 import redis
 
@@ -39,8 +40,8 @@ class ProbeLeases:
         """Lease checks for `seconds` from now; 0 releases them. Return those that had no current lease."""
         new: set[str] = set()
         with store.translate_errors():
-            for start in range(0, len(ids), _CHUNK):
-                new.update(self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *ids[start : start + _CHUNK]))
+            for chunk in batched(ids, _CHUNK, strict=False):
+                new.update(self._renew(store.CLOCK, store.PROBING, int(seconds * 1e6), *chunk))
         return new
 
     def leased(self, ids: Sequence[str], now: int) -> set[str]:

@@ -5,7 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import chain, islice
+from itertools import batched, chain, islice
 from typing import Any
 
 import redis
@@ -90,8 +90,7 @@ def _read_keys(client: Any, key: str, ids: Sequence[str]) -> Effects:
 def _read_lifetimes(client: Any, key: str, requests: Sequence[Sequence[bytes]]) -> list[int]:
     """Return the PTTL of each request's key, under whichever spelling exists."""
     lifetimes = []
-    for start in range(0, len(requests), _BATCH_SIZE):
-        batch = requests[start : start + _BATCH_SIZE]
+    for batch in batched(requests, _BATCH_SIZE, strict=False):
         pipe = client.pipeline(transaction=False)
         for name in chain.from_iterable(batch):
             pipe.pttl(key.encode().replace(b"{id}", name))

@@ -1,6 +1,7 @@
 """Redis commands and encodings that the counters of the call center and of the named targets share."""
 
 from collections.abc import Iterable, Mapping
+from itertools import batched
 
 from redis.client import NEVER_DECODE, Pipeline
 
@@ -28,18 +29,17 @@ def increment_chunks(prefix: str, counters: ChunkIncrements) -> Iterable[Command
 
 def increment_counters(key: str, places: Mapping[int, int]) -> Iterable[Command]:
     """Yield the commands that increment a string's 32-bit counters, by offset."""
-    items = list(places.items())
-    for first in range(0, len(items), COUNTERS_PER_COMMAND):
+    for batch in batched(places.items(), COUNTERS_PER_COMMAND, strict=False):
         operations: list[str | int] = []
-        for offset, count in items[first : first + COUNTERS_PER_COMMAND]:
+        for offset, count in batch:
             operations += ("INCRBY", "u32", f"#{offset}", str(count))
         yield "BITFIELD", key, "OVERFLOW", "SAT", *operations
 
 
 def push_items(key: str, items: list[str], kept: int, command: str = "LPUSH") -> Iterable[Command]:
     """Yield the commands that add items to a list and keep its first `kept`."""
-    for first in range(0, len(items), ITEMS_PER_COMMAND):
-        yield command, key, *items[first : first + ITEMS_PER_COMMAND]
+    for batch in batched(items, ITEMS_PER_COMMAND, strict=False):
+        yield command, key, *batch
     if items:
         yield "LTRIM", key, 0, kept - 1
 
