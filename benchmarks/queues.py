@@ -17,7 +17,7 @@ from benchmarks.targets import PUNCTUAL, Arrivals, compute_phases, delays
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect
 from observatorio.probes.queue_task import RedisProbeTask
-from observatorio.watch import targets_file
+from tests.support.targets_file import read_targets
 
 TASKS = 1_000  # of each kind, in each round
 _APPLICATION = """
@@ -72,7 +72,7 @@ def measure(count: int, interval: float, rounds: int, say: Say) -> WatchedQueues
         start = time.monotonic()
         with Meter(lambda: {"up": running.processes()["up"]}) as meter:
             time.sleep(rounds * interval + PUNCTUAL)
-        phases = compute_phases(targets_file.read(path, lambda _name: None))
+        phases = compute_phases(read_targets(path, lambda _name: None))
         found = delays(phases, _read_arrivals(stand), interval, start, start + rounds * interval)
         cores = sum(meter.cpu_seconds.values()) / (time.monotonic() - start)
     punctual = sum(delay is not None and delay <= PUNCTUAL for delay in found) / max(1, len(found))

@@ -22,8 +22,8 @@ from benchmarks.stand import BenchmarkFailed, Stand, free_port
 from comun.config.targets import Targets
 from comun.descriptors import raise_socket_limit
 from comun.installation import ROOT
-from observatorio.watch import targets_file
 from observatorio.watch.targets.timetable import Timetable
+from tests.support.targets_file import read_targets
 
 HANGING = 10  # one target in this many hangs
 PUNCTUAL = 1.0  # seconds after its scheduled time within which a check must reach the server
@@ -189,7 +189,7 @@ def _write_targets(path: Path, count: int, port: int, interval: float, *, hangin
     names = [f"{'up' if number % HANGING or not hanging else 'hang'}-{number}" for number in range(count)]
     options = f'interval = {interval}\ntimeout = {0.9 * interval:.2f}\njson = {{ status = "UP" }}\n'
     path.write_text("".join(f'[[target]]\nname = "{n}"\nurl = "http://127.0.0.1:{port}/{n}"\n{options}' for n in names))
-    return targets_file.read(path, lambda name: None)
+    return read_targets(path, lambda name: None)
 
 
 def _poll_state(port: int, until: float) -> tuple[Sequence[float], bytes]:

@@ -111,11 +111,6 @@ def decode_line(line: bytes) -> str:
         return codecs.charmap_decode(line, "strict", _CP1252)[0]
 
 
-def decode(data: bytes, name: object = "") -> str:
-    r"""Return the text of bytes, with `\n` for every line ending. Raises UnreadableText."""
-    return "".join(_read_line_blocks(io.BytesIO(data), name, None))
-
-
 def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
     r"""Return a file's text, with `\n` for every line ending. Follows links and reads pipes.
 
@@ -123,12 +118,6 @@ def read_text(path: Path | str, limit: int = DOCUMENT_LIMIT) -> str:
     """
     with refuse_if_out_of_memory(path), Path(path).open("rb") as stream:
         return "".join(_read_line_blocks(stream, path, limit))
-
-
-def read_lines(path: Path | str, limit: int | None = LIST_LIMIT) -> Iterator[str]:
-    """Yield a file's lines as `stream_lines` does. Follows links and reads pipes. Also raises OSError."""
-    with Path(path).open("rb") as stream:
-        yield from stream_lines(stream, path, limit)
 
 
 def stream_lines(

@@ -15,7 +15,6 @@ from dataclasses import replace
 from functools import cache
 from math import inf
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from comun.config import discovery
 from comun.config.settings import Settings, variable
@@ -25,9 +24,6 @@ from comun.files import read_signature
 from comun.i18n.language import _
 from comun.ids import target_key
 from comun.inputs import toml_reader, variables
-
-if TYPE_CHECKING:
-    from observatorio.watch.target_table import TargetsFile
 
 log = logging.getLogger(__name__)
 ACCEPTED = "targets-{}.toml"  # in VAR_DIR, named after a hash of the original's path
@@ -116,9 +112,11 @@ def load(
     """
     if not settings.targets:
         return NO_TARGETS
+    from observatorio.watch.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
+
     path = Path(settings.targets)
     text = toml_reader.read(path) if text is None else text
-    file = _parse(text, path, variable)
+    file = TargetsFile(text, path, variable)
     if needed:
         file.require_variables_only_of(needed)
     timeout = settings.receptor_timeout
@@ -149,20 +147,6 @@ def follow_names(settings: Settings) -> Callable[[], Mapping[str, str]]:
         names: dict[str, str] = {}
         return lambda: names
     return _FollowedFile(_find_accepted(settings) or Path(settings.targets), _read_names).get
-
-
-def read(path: Path, lookup: Callable[[str], str | None], *, timeout: float = 2.0, deadline: float = 30.0) -> Targets:
-    """Read a targets file. Raises ConfigurationError with one line per error.
-
-    `lookup` returns a variable's value. `timeout` is the default of each target, and must be below `deadline`.
-    """
-    return _parse(toml_reader.read(path), path, lookup).load_targets(timeout, deadline)
-
-
-def _parse(text: str, path: Path, lookup: Callable[[str], str | None]) -> TargetsFile:
-    from observatorio.watch.target_table import TargetsFile  # noqa: PLC0415 a suite without targets does not load pydantic
-
-    return TargetsFile(text, path, lookup)
 
 
 def locate_accepted(settings: Settings) -> Path:

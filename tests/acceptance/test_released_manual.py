@@ -24,10 +24,10 @@ from experimento.exits import Exit
 from experimento.runs.latency import HOPS
 from experimento.supervision import services
 from experimento.system.reading import read_system
-from observatorio.watch import targets_file
 from test_monitor import command as load_script
 from tests.support import forks
 from tests.support.releases import FIXTURES, LAST, WITH_SAMPLES, assert_shows, drop_identical, read_documented
+from tests.support.targets_file import read_targets
 from tests.support.waiting import free_port, wait_until
 
 each_language = pytest.mark.parametrize("language", ["es", "en"])
@@ -105,7 +105,7 @@ def test_every_sample_file_loads_without_a_warning(sample, tmp_path, caplog):
     if "services" in tables:
         assert services.read(FIXTURES / sample, services.build_environment(Settings()))
     elif "target" in tables:
-        assert targets_file.read(FIXTURES / sample, look_up)
+        assert read_targets(FIXTURES / sample, look_up)
     else:  # the manual shows an experiment file in parts
         if "long_tasks" in tables:  # the tutorial shows these keys without their table
             text = f"[app]\n{text}"

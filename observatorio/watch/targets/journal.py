@@ -1,4 +1,4 @@
-"""Redis storage for timeline events, the receptor's state and each channel's queue of undelivered alerts."""
+"""Redis storage for timeline events and each channel's queue of undelivered alerts."""
 
 import json
 from collections.abc import Iterable, Sequence
@@ -40,10 +40,6 @@ class Journal:
     def events(self, limit: int = MAX_EVENTS) -> list[Event]:
         """Read the last events, newest first. Raises StoreUnavailable."""
         return decode_events(entries.fetch_reply(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
-
-    def receptor(self) -> TargetState:
-        """Read the receptor's state. Raises StoreUnavailable."""
-        return decode_receptor(entries.fetch_reply(self._client, "GET", store.RECEPTOR))
 
     def write(
         self, *, events: Sequence[Event] = (), alerts: Sequence[Alert] = (), channels: Iterable[str] = ()

@@ -35,6 +35,7 @@ from tests.support import forks, releases
 from tests.support.inboxes import Sender, serving_inboxes
 from tests.support.monitor import Monitor
 from tests.support.releases import FIRST, FIXTURES, RELEASES, SECOND, WITH_ALERTS, WITH_SAMPLES
+from tests.support.targets_file import read_targets
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
 
@@ -217,7 +218,7 @@ def test_the_last_run_and_its_targets_are_read(release):
     var_dir = FIXTURES / release / "var"
     assert last_run.read(var_dir).format_command().endswith(" up --targets /srv/suite/targets.toml")
     (accepted,) = var_dir.glob(targets_file.ACCEPTED.format("*"))
-    assert targets_file.read(accepted, {}.get).named("backup")
+    assert read_targets(accepted, {}.get).named("backup")
 
 
 @pytest.mark.parametrize("release", RELEASES[4:])

@@ -24,8 +24,8 @@ from comun.store.target_calls import TargetCalls
 from monitor.results import Results
 from observatorio.counters.buffer import Tally
 from observatorio.counters.call_center import CounterStore
-from observatorio.watch import targets_file
 from tests.support.raw_server import answering, response
+from tests.support.targets_file import read_targets
 from tests.support.waiting import wait_until
 from tests.support.workers import workers
 
@@ -128,7 +128,7 @@ def suite(broker_process, tmp_path):
 
 
 def test_every_kind_of_target_is_answered_while_one_hangs(suite):
-    targets = targets_file.read(suite.directory / "targets.toml", lambda name: None)
+    targets = read_targets(suite.directory / "targets.toml", lambda name: None)
     for name in ("job", "late-job"):
         TargetCalls(suite.bus.store).record(targets.named(name))
     time.sleep(0.1)  # the period of late-job

@@ -4,11 +4,12 @@ import codecs
 import gzip
 import io
 import random
+from contextlib import chdir
 
 import pytest
 
 from comun.inputs import text_reader
-from comun.inputs.text_reader import LINE_LIMIT, UnreadableText, decode, read_lines, read_text, stream_lines
+from comun.inputs.text_reader import LINE_LIMIT, UnreadableText, read_text, stream_lines
 
 ENCODINGS = {
     "utf-8": b"",
@@ -39,8 +40,23 @@ class Endless(io.RawIOBase):
         return self.piece * (size // len(self.piece))
 
 
+@pytest.fixture
+def decode(tmp_path):
+    def decode(data, name="input"):
+        (tmp_path / name).write_bytes(data)
+        with chdir(tmp_path):
+            return read_text(name)
+
+    return decode
+
+
+def read_lines(path):
+    with path.open("rb") as stream:
+        return list(stream_lines(stream, path))
+
+
 @pytest.mark.parametrize("seed", range(60))
-def test_encoding_line_endings_and_chunk_sizes_do_not_change_the_text(seed):
+def test_encoding_line_endings_and_chunk_sizes_do_not_change_the_text(decode, seed):
     rng = random.Random(seed)
     codec = rng.choice(list(ENCODINGS))
     words = WORDS if codec == "cp1252" else [*WORDS, "日本語", "🙂", "a\u2028b"]
@@ -53,7 +69,7 @@ def test_encoding_line_endings_and_chunk_sizes_do_not_change_the_text(seed):
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_arbitrary_bytes_are_text_or_a_refusal(seed):
+def test_arbitrary_bytes_are_text_or_a_refusal(decode, seed):
     rng = random.Random(seed)
     for _ in range(50):
         data = rng.choice(list(ENCODINGS.values())) + rng.randbytes(rng.randint(0, 40))
@@ -91,11 +107,11 @@ def test_arbitrary_bytes_are_text_or_a_refusal(seed):
 )
 def test_lines_of_a_file(tmp_path, data, lines):
     (path := tmp_path / "list.txt").write_bytes(data)
-    assert list(read_lines(path)) == lines
+    assert read_lines(path) == lines
 
 
 @pytest.mark.parametrize("codec", ENCODINGS)
-def test_a_late_first_accent_is_read(codec):
+def test_a_late_first_accent_is_read(decode, codec):
     text = "Disponible\n" * 20_000 + "campaña\n"
     assert decode(ENCODINGS[codec] + text.encode(codec)) == text
 
@@ -121,7 +137,7 @@ def test_a_link_is_followed(tmp_path):
         ("abc".encode("utf-16")[:-1], "empieza como UTF-16, pero está cortado"),
     ],
 )
-def test_binary_data_is_refused_with_the_cause(data, cause):
+def test_binary_data_is_refused_with_the_cause(decode, data, cause):
     with pytest.raises(UnreadableText, match=f"^ids.txt: .*{cause}"):
         decode(data, "ids.txt")
 
@@ -132,7 +148,7 @@ def test_a_huge_file_is_refused_by_its_size(tmp_path):
     with pytest.raises(UnreadableText, match="huge: supera el límite de 4 MiB"):
         read_text(path)
     with pytest.raises(UnreadableText, match="huge: supera el límite de 256 MiB"):
-        next(read_lines(path))
+        read_lines(path)
 
 
 def test_an_endless_stream_is_refused_at_the_limit():

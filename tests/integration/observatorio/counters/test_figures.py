@@ -12,7 +12,7 @@ from comun import store
 from comun.checks import Check
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
-from comun.ids import new_id
+from comun.ids import DEFAULT_KEY, new_id
 from comun.messages import Status
 from comun.messaging.queues import RedisQueues
 from comun.store.lease import Lease
@@ -25,6 +25,7 @@ from observatorio.panel import history
 from observatorio.panel.availability import WindowFigures, measure_window, plan_window
 from observatorio.watch.alerts.delivery import Delivery
 from observatorio.watch.targets.journal import Journal, StoredBacklog
+from observatorio.watch.targets.storage import TargetStore
 from observatorio.watch.watcher import Watcher
 from tests.support.accepted import AcceptedResults
 from tests.support.unconfirmed import fails_once
@@ -279,7 +280,7 @@ def test_a_flip_is_kept_as_a_fact_and_told_to_every_channel_once(bench: Bench, w
     assert [(event["kind"], event.get("before"), event.get("after")) for event in journal.events()] == [
         ("flip", "available", "unavailable")
     ]
-    assert journal.receptor().status is Status.UNAVAILABLE
+    assert TargetStore(bench.store).states().of(DEFAULT_KEY).status is Status.UNAVAILABLE
     alert = journal.next_alert("webhook")
     assert alert and alert["text"] == "El receptor de call center pasó de «Disponible :)» a «No disponible :(»"
     StoredBacklog(journal, "webhook").settle(Delivery(alert), is_finished=True)
@@ -297,9 +298,9 @@ def test_a_receptor_that_answers_nobody_is_told_once_checks_have_passed_their_de
     watcher.look(bench.now - 40)
     Outbox(bench.store).add([check.id for check in waiting], 0)
     watcher.look(bench.now - 6)
-    assert journal.receptor().status is Status.AVAILABLE
+    assert TargetStore(bench.store).states().of(DEFAULT_KEY).status is Status.AVAILABLE
     watcher.look(bench.now - 4)
-    assert journal.receptor().status is Status.UNANSWERED
+    assert TargetStore(bench.store).states().of(DEFAULT_KEY).status is Status.UNANSWERED
     alert = journal.next_alert("webhook")
     assert alert and alert["text"] == "El receptor de call center pasó de «Disponible :)» a «Sin respuesta»"
 
@@ -330,7 +331,7 @@ def test_answers_that_only_the_log_manager_has_not_written_yet_are_no_silence(be
     bench.results.settle(answered)
     assert Outbox(bench.store).size() == 5
     watcher.look(bench.now)
-    assert Journal(bench.store).receptor().status is Status.AVAILABLE
+    assert TargetStore(bench.store).states().of(DEFAULT_KEY).status is Status.AVAILABLE
     assert Journal(bench.store).events() == []
 
 

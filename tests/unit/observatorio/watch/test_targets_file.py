@@ -12,6 +12,7 @@ from comun.i18n.language import use_language
 from comun.ids import target_key
 from experimento.supervision.target_checks import load_checked
 from observatorio.watch import targets_file
+from tests.support.targets_file import read_targets
 
 ROOT = Path(__file__).parents[4]
 SECRET = "s3cr3t/and+more#0123"  # noqa: S105 the test's own
@@ -25,7 +26,7 @@ def read(tmp_path):
         path = tmp_path / "targets.toml"
         path.write_bytes(text.encode(encoding))
         with use_language("en"):
-            return list(targets_file.read(path, {"SECRET": SECRET, "HOST": "db.internal", "WAIT": "3s"}.get))
+            return list(read_targets(path, {"SECRET": SECRET, "HOST": "db.internal", "WAIT": "3s"}.get))
 
     return read
 
@@ -196,7 +197,7 @@ def test_the_examples_of_the_manual_are_valid(tmp_path, page):
     variables = {"APP_BROKER_URL": "redis://broker.example/0", "EXPORT_TOKEN": SECRET}
     for example in examples:
         (path := tmp_path / "t.toml").write_text(example)
-        assert len(targets_file.read(path, variables.get)) == example.count("[[target]]")
+        assert len(read_targets(path, variables.get)) == example.count("[[target]]")
 
 
 CRON = '[[target]]\nname = "a"\ncron = "@daily"\n'
@@ -241,7 +242,7 @@ def test_a_bad_schedule_is_refused(read, text, error):
 )
 def test_a_window_is_declared_once_or_by_a_schedule(tmp_path, window):
     (path := tmp_path / "targets.toml").write_text(WINDOW + window)
-    (declared,), start = targets_file.read(path, {}.get).windows, 1_803_956_400  # 2027-03-02 03:00 UTC
+    (declared,), start = read_targets(path, {}.get).windows, 1_803_956_400  # 2027-03-02 03:00 UTC
     found = [list(declared.list_occurrences(at, at)) for at in (start - 1, start, start + 7_199, start + 7_200)]
     assert found == [[], [(start, start + 7_200)], [(start, start + 7_200)], []]
 
@@ -249,7 +250,7 @@ def test_a_window_is_declared_once_or_by_a_schedule(tmp_path, window):
 def test_the_version_depends_on_the_content_and_not_on_the_layout(tmp_path):
     def read_version(text):
         (path := tmp_path / "targets.toml").write_bytes(text.encode())
-        return targets_file.read(path, {}.get).version
+        return read_targets(path, {}.get).version
 
     assert read_version(WEB) == read_version(f"# a note\n{WEB}".replace("\n", "\r\n")) != read_version(BEAT)
 
