@@ -333,7 +333,8 @@ def test_brief_errors_pass_a_share_but_are_counted_by_repetition_and_fail_a_coun
 def test_a_request_that_the_client_gave_up_decides_no_count_of_failures():
     run = make_run(100, fails=lambda number: number == 7)
     assert judged(run, "failed==0")["verdict"] == "not_met"
-    run.records[7] = run.records[7]._replace(outcome=records.RequestOutcome.UNKNOWN, client_limit=True)
+    given_up = run.records[7]._replace(outcome=records.RequestOutcome.UNKNOWN, client_limit=True)
+    run = replace(run, records=[*run.records[:7], given_up, *run.records[8:]])
     assert judged(run, "failed==0")["verdict"] == "inconclusive"
     assert judged(make_run(100), "failed==0")["verdict"] == "met"
 
