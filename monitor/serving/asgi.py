@@ -7,7 +7,6 @@ from collections.abc import Callable
 
 from flask import Flask
 
-from comun.access import Guard
 from comun.middleware import CHECKS, Wsgi
 from monitor.check_view import EARLIER_OUTCOME, Accept
 from monitor.serving.bridge import (
@@ -25,21 +24,14 @@ from monitor.serving.shortcut import Shortcut
 PLAIN = (CHECKS, "GET", b"")
 
 
-def make_asgi_app(
-    wsgi: Wsgi,
-    *,
-    refusal: Guard | None = None,
-    accept: Accept,
-    beat: Callable[[object], object],
-    has_shortcut: bool = True,
-) -> Asgi:
+def make_asgi_app(wsgi: Wsgi, *, accept: Accept, beat: Callable[[object], object], has_shortcut: bool = True) -> Asgi:
     """Return the ASGI application that serves `wsgi` in threads.
 
     While `wsgi` is a `LateBound` of an application without extensions, a `GET /status` without a query is answered on
-    the event loop instead. The shortcut uses the application's own guard, so `refusal` is not needed.
+    the event loop instead. The shortcut uses the application's own guard.
     """
     through_flask = wrap_in_asgi(wsgi)
-    shortcut = Shortcut(wsgi, accept, refusal) if has_shortcut else None
+    shortcut = Shortcut(wsgi, accept) if has_shortcut else None
 
     async def serve(scope: Message, receive: Receive, send: Send) -> None:
         _host, port = scope["server"]

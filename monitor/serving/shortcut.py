@@ -20,7 +20,7 @@ from flask.globals import _cv_app, _cv_request
 from flask.sessions import SecureCookieSessionInterface
 from werkzeug.exceptions import HTTPException
 
-from comun.access import Environ, Guard
+from comun.access import Environ
 from comun.i18n.language import _
 from comun.middleware import CHECKS, EnvironHook, Query, Start, Wsgi, handle_error, wrap_wsgi
 from monitor.check_view import EARLIER_OUTCOME, Accept, CheckView
@@ -100,13 +100,13 @@ class Shortcut:
     """Calling it with a plain check's WSGI environment tells whether that request may bypass Flask.
 
     Use it on the event loop. Once it is off, it stays off. `wsgi` serves all other requests, and `accept` is the
-    intake's `accept_async`. `refusal` is not needed: the guard is the application's own.
+    intake's `accept_async`. The access guard is the application's own.
     """
 
     _view: CheckView
     _guard: EnvironHook
 
-    def __init__(self, wsgi: Wsgi, accept: Accept, refusal: Guard | None = None) -> None:
+    def __init__(self, wsgi: Wsgi, accept: Accept) -> None:
         self._current_app = wsgi.resolve if type(wsgi) is LateBound else lambda: wsgi
         self._accept = accept
         self._middleware = wrap_wsgi(_Dispatch, beat=bool)

@@ -53,9 +53,7 @@ class Served:
         self.app: Any = create(intake=self.intake, outbox=Mock(), results=Mock())
         self.refusal = make_guard(token=token, allow_public=False)
         protect(self.app, refusal=self.refusal, beat=Mock())
-        self.server = make_asgi_app(
-            LateBound(lambda: self.app), refusal=self.refusal, accept=self.intake.accept_async, beat=Mock()
-        )
+        self.server = make_asgi_app(LateBound(lambda: self.app), accept=self.intake.accept_async, beat=Mock())
 
     def take(self, count: int) -> range:
         """Stand in for the clock, which every check reads first."""

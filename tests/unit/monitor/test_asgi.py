@@ -105,8 +105,6 @@ def test_nothing_but_a_check_that_is_not_refused_asks_for_one(changed: dict[str,
 
 def test_a_wsgi_application_that_is_given_directly_gets_every_request() -> None:
     served = Served()
-    served.server = make_asgi_app(
-        served.app.wsgi_app, refusal=served.refusal, accept=served.intake.accept_async, beat=Mock()
-    )
+    served.server = make_asgi_app(served.app.wsgi_app, accept=served.intake.accept_async, beat=Mock())
     assert served.get().status == 200
     assert served.ways == ["flask"]
