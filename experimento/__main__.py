@@ -113,6 +113,14 @@ class Commands(localized.Group):
             command.params.append(lang_option)  # only an unsupported language reaches click, which rejects it
         return command
 
+    def resolve_command(self, ctx: click.Context, args: list[str]) -> Any:
+        """Suggest a similar command from the table. click would look only among those that are imported."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.NoSuchCommand:
+            extension.refuse_without_package(args[0])
+            raise click.NoSuchCommand(args[0], possibilities=COMMANDS, ctx=ctx) from None
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands from the table without importing them."""
         width = max(map(len, COMMANDS))

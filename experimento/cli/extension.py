@@ -5,6 +5,10 @@ from importlib import import_module
 from pkgutil import resolve_name
 from typing import Any
 
+import click
+
+from comun.i18n.language import _
+
 COMMANDS: dict[str, tuple[str, str]] = {}  # name: (module, help)
 _HOOKS: dict[str, str] = {}
 
@@ -15,6 +19,12 @@ except ModuleNotFoundError:
 else:
     COMMANDS.update(_extension.COMMANDS)
     _HOOKS.update(_extension.HOOKS)
+
+
+def refuse_without_package(name: str) -> None:
+    """Raise UsageError if `name` is one of the package's commands or options, and its folder is missing."""
+    if not COMMANDS and name in ("diagnose", "accept", "--diagnosis"):
+        raise click.UsageError(_("{name} necesita la carpeta celery_proof/, que no está en esta copia.", name=name))
 
 
 def find_hook(command: str) -> Callable[..., Any] | None:

@@ -75,7 +75,7 @@ def command(
         if code is not None:
             return code
     elif wants_diagnosis:
-        raise click.NoSuchOption("--diagnosis")
+        extension.refuse_without_package("--diagnosis")
     folder = _resolve_run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
     required = parse_requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)

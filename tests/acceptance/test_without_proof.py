@@ -38,5 +38,8 @@ def test_the_experiment_the_tools_and_the_watcher_work_without_the_proof(tmp_pat
         assert "Antes: cumple. Después: cumple." in compared.stdout + compared.stderr
 
         assert "diagnose" not in run(project, "python -m experimento --help").stdout
-        assert run(project, "python -m experimento diagnose").returncode == Exit.USAGE
+        for command in ("diagnose", "report --diagnosis"):
+            refused = run(project, f"python -m experimento {command}")
+            assert refused.returncode == Exit.USAGE
+            assert "necesita la carpeta celery_proof/" in refused.stderr
         assert run(project, "python -m experimento report --diagnosis").returncode == Exit.USAGE
