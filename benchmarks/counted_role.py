@@ -111,6 +111,7 @@ def main(module_name: str, queue: str, hop: int, batches: int, batch_size: int) 
     role = import_module(module_name)
     if hop == 1:
         import_module("uvloop").run(_serve_requests(role.server, queue, counter, batches, batch_size))
+        os._exit(0)  # an API that exits in order waits for its checks to end, and here its clock stands still
     else:
         _consume_messages(role.celery, queue, counter, batches)
 
