@@ -10,7 +10,7 @@ resources: [broker.yaml, api.yaml, logs.yaml, workers.yaml, network.yaml]
 images:
   - name: suite # the image of this repository's Dockerfile
     newName: experimento-de-disponibilidad
-    newTag: "1.11.0"
+    newTag: "1.12.0"
 # Settings shared by all roles.
 patches:
   - target: {labelSelector: app.kubernetes.io/component=part}
