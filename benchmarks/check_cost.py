@@ -1,6 +1,5 @@
 """`python -m benchmarks.check_cost`: the time of `check` for one queue, beside that of `celery inspect ping`."""
 
-import os
 import statistics
 import subprocess
 import sys
@@ -11,7 +10,6 @@ import click
 import redis
 
 from benchmarks.stand import Stand
-from comun.installation import ROOT
 
 _APPLICATION = 'from celery import Celery\napp = Celery("shop")\n'
 
@@ -33,14 +31,14 @@ def main(rounds: int) -> None:
                 limit=60,
             )
         time.sleep(2)  # the worker waits that long for its neighbours
-        variables = {"CELERY_BROKER_URL": url, "PYTHONPATH": str(ROOT), "PYTHONDONTWRITEBYTECODE": ""}
+        variables = stand.environment({"CELERY_BROKER_URL": url, "PYTHONDONTWRITEBYTECODE": ""})
         commands = {"check": ["experimento", "check", str(file)], "ping": ["celery", "-A", "shop", "inspect", "ping"]}
         seconds: dict[str, list[float]] = {name: [] for name in commands}
         for _round in range(rounds + 1):  # the first compiles the bytecode
             for name, words in commands.items():
                 argv = [sys.executable, "-m", *words]
                 started = time.monotonic()
-                subprocess.run(argv, cwd=stand.directory, env=os.environ | variables, check=True, capture_output=True)
+                subprocess.run(argv, cwd=stand.directory, env=variables, check=True, capture_output=True)
                 seconds[name].append(time.monotonic() - started)
     check, ping = (statistics.median(times[1:]) for times in seconds.values())
     click.echo(f"check {check:.2f} s, celery inspect ping {ping:.2f} s, ratio {check / ping:.2f}")
