@@ -64,7 +64,9 @@ def _format_state(report: DiagnosisReport, other: DiagnosisReport, cause: Diagno
     """Return the worst state of a cause. The settings rule it out only if it `was_predicted` from settings."""
     verdicts = [verdict for verdict in judge_risks(report) if verdict.diagnosis is cause]
     if relevant_verdicts := [verdict for verdict in verdicts if verdict.counts]:
-        return _(STATES[relevant_verdicts[0].state])
+        state = relevant_verdicts[0].state
+        is_still_possible = state is RiskState.NOT_SEEN  # in this table, "Not seen" is for a cause that has gone
+        return _(STATES[RiskState.PREDICTED if is_still_possible else state])
     if _omits_errors(report, other, cause):
         return _(STATES[RiskState.UNTRIED])
     if cause in report.accepted_causes:

@@ -122,6 +122,18 @@ def test_before_and_after_show_the_changed_setting_the_risk_and_the_losses():
     ]
 
 
+@pytest.mark.parametrize(
+    ("earlier", "states"),
+    [
+        (report(), ["Riesgo", "Riesgo"]),
+        (report((EARLY,), kill(finding(Diagnosis.EARLY_ACK))), ["Demostrado", "Riesgo"]),
+    ],
+)
+def test_a_risk_that_the_settings_still_allow_does_not_read_as_fixed(earlier, states):
+    rows = [re.split("  +", line) for line in text_of(report((EARLY,), kill()), earlier).splitlines()]
+    assert [Diagnosis.EARLY_ACK.title, *states] in rows
+
+
 def test_settings_alone_do_not_clear_a_cause_that_only_a_fault_showed():
     before, after = report((), kill(finding(Diagnosis.TASK_ERROR))), report((), late="True")
     assert "Sin probar" in text_of(after, before)
