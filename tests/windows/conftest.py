@@ -2,7 +2,9 @@
 
 import os
 import shutil
+from contextlib import suppress
 
+import psutil
 import pytest
 import redis
 
@@ -34,6 +36,7 @@ def clean_checkout():
     for log in CHECKOUT.glob("var/logs/*.log"):  # pytest shows this only after a failure
         print(log.name, *log.read_text(encoding="utf-8").splitlines()[-25:], sep="\n  ")  # noqa: T201
     for process in list_pythons():
-        process.kill()
+        with suppress(psutil.NoSuchProcess):  # a child ends with the parent that was just killed
+            process.kill()
     for path in set(CHECKOUT.iterdir()) - before:
         (shutil.rmtree if path.is_dir() else os.remove)(path)

@@ -62,10 +62,14 @@ def count_detections():
     return sum(repetition["failure"]["outcome"] == "seen" for repetition in repetitions)
 
 
+def are_only_servers_left():
+    return all("serve" in " ".join(process.info["cmdline"] or ()) for process in list_pythons())
+
+
 def require_only_the_repaired_example():
     """The replica that `undo` started answers, and no engine, load or command is left."""
     assert requests.get(f"http://127.0.0.1:{REPLICA_PORT}/ping", timeout=60).ok
-    wait_until(lambda: all("serve" in " ".join(process.cmdline()) for process in list_pythons()), TIMEOUT)
+    wait_until(are_only_servers_left, TIMEOUT)
     assert not list(CHECKOUT.glob("var/**/undo-*.json"))
 
 
@@ -138,7 +142,7 @@ def test_a_killed_run_takes_its_processes_along_and_the_next_run_undoes_its_faul
     (record,) = CHECKOUT.glob("var/**/undo-*.json")
     engine = json.loads(record.read_text())["by"]
     run(f'python -c "import psutil; psutil.Process({engine}).parents()[1].kill()"')  # the one above its launcher
-    wait_until(lambda: all("serve" in " ".join(process.cmdline()) for process in list_pythons()), TIMEOUT)
+    wait_until(are_only_servers_left, TIMEOUT)
 
     save_experiment()
     assert "Se ha deshecho el fallo «crash»" in run(f'{RUN} --require "masked>=50%"', *ANY_VERDICT)

@@ -153,7 +153,8 @@ def start_in_system(*command: str) -> subprocess.Popen[bytes]:
 
 def list_pythons() -> list[psutil.Process]:
     """Return the Windows Python processes. The PID namespace has only those of this run."""
-    running = (item for item in psutil.process_iter(["name", "status", "exe"]) if item.info["status"] != "zombie")
+    processes = psutil.process_iter(["name", "status", "exe", "cmdline"])
+    running = (item for item in processes if item.info["status"] != "zombie")
     under_wine = (item for item in running if "wine" in Path(item.info["exe"] or "").name)
     return [item for item in under_wine if item.info["name"].removesuffix(".exe") in _PYTHONS]
 
