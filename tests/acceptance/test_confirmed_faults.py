@@ -6,12 +6,14 @@ import subprocess
 import sys
 from contextlib import suppress
 from unittest.mock import ANY
+from urllib.parse import urlsplit
 
 import psutil
 import pytest
 import requests
 
 from experimento.exits import Exit
+from experimento.runs.detection import read_signs
 from tests.acceptance.conftest import ROOT
 from tests.integration.experimento.discovery.test_init_curl import experimento
 from tests.support.raw_server import answering, response
@@ -113,7 +115,13 @@ def test_killing_only_the_reloader_is_no_sign_and_stops_the_repetitions(tmp_path
     inject = "kill -9 $(cat payments.pid) || true"
     code, answer = run_fault(tmp_path, payments, "--repeat", "20", inject=inject, undo="true", lasts="1s")
     assert code == Exit.INCONCLUSIVE, answer
-    assert "se hicieron 3 de 20 repeticiones" in answer
+    (summary,) = tmp_path.rglob("crash/2*/summary.json")
+    reloader = (tmp_path / "payments.pid").read_text().strip()
+    assert {sign["detail"] for sign in read_signs(summary.parent)}.isdisjoint({reloader, str(urlsplit(payments).port)})
+    # Another test's server may end at an injection, or its load delay a request. The count of three then restarts.
+    has_stray_sign = bool(json.loads(summary.read_text())["fault_signs"])
+    repetitions = "[3-9]" if has_stray_sign else "3"
+    assert re.search(f"se hicieron {repetitions} de 20 repeticiones: nada mostró", answer), answer
     assert is_up(payments)
 
 
