@@ -43,7 +43,7 @@ from experimento.faults.injections import INJECTIONS, QUIET, has_records, releas
 from experimento.faults.locks import StepLocks
 from experimento.faults.runner import measure_fault
 from experimento.faults.sign_watch import SignWatch
-from experimento.faults.steady_state import is_suite_steady, is_system_steady
+from experimento.faults.steady_state import is_system_steady, wait_for_steady_suite
 from experimento.faults.support import require_supported
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
@@ -88,8 +88,7 @@ def steady(configuration: Configuration = None, judge: bool = True, fault: str =
     if scope.system:
         state.steady = wait_until(partial(is_system_steady, scope.system), QUIET)
     else:
-        suite = get_running_suite(scope.settings)
-        state.steady = wait_until(lambda: is_suite_steady(suite, scope.settings), QUIET)
+        state.steady = wait_for_steady_suite(scope.settings, QUIET)
     if configuration is not None and not state.steady and not state.has_begun:
         if scope.system:
             raise SuiteError(

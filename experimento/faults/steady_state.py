@@ -10,6 +10,7 @@ from comun.messages import QUEUES
 from comun.store.outbox import Outbox
 from experimento.faults.target import get_running_suite
 from experimento.processes.find import is_table_running
+from experimento.processes.waiting import wait_until
 from experimento.runs.records import RequestOutcome
 from experimento.supervision.running import Running
 from experimento.system.reading import System
@@ -25,19 +26,41 @@ def is_system_steady(system: System) -> bool:
     return send_one_request(system)[0].outcome is RequestOutcome.ACCEPTED
 
 
-def is_suite_steady(suite: Running, settings: Settings) -> bool:
-    current = get_running_suite(settings)
-    if any(process.state != "ready" for process in current.processes.values()):
-        return False
+def wait_for_steady_suite(settings: Settings, seconds: float) -> bool:
+    """Return whether, within this time, every process is ready, a check is accepted and then nothing is in flight.
+
+    It sends one check, not one for each look. A check stays in flight after its answer, until its lines are synced.
+    """
+    suite = get_running_suite(settings)
+    has_sent_check = False
+
+    def is_steady() -> bool:
+        nonlocal has_sent_check
+        if any(process.state != "ready" for process in get_running_suite(settings).processes.values()):
+            return False
+        has_sent_check = has_sent_check or _send_check(suite, settings)
+        return has_sent_check and _is_idle(suite)
+
+    return wait_until(is_steady, seconds)
+
+
+def _send_check(suite: Running, settings: Settings) -> bool:
+    """Return whether the suite accepted a check."""
     try:
-        answered = requests.get(f"{suite.url}/status?wait=2", headers=_build_auth_headers(settings), timeout=5).ok
+        return requests.get(f"{suite.url}/status?wait=2", headers=_build_auth_headers(settings), timeout=5).ok
+    except requests.RequestException:
+        return False
+
+
+def _is_idle(suite: Running) -> bool:
+    try:
         with store.translate_errors():
             client = store.connect(suite.store)
             in_flight = [check_id for check_id in Outbox(client).all_ids() if not get_key(check_id)]
             # Named targets are checked all the time, so with them the queues may never be empty.
             is_drained = "TARGETS" in suite.receptor or not any(client.llen(queue) for queue in QUEUES)
-            return answered and not in_flight and is_drained
-    except requests.RequestException, StoreUnavailable:
+            return not in_flight and is_drained
+    except StoreUnavailable:
         return False
 
 

@@ -21,6 +21,7 @@ from experimento.supervision import rollback
 from tests.acceptance.conftest import OURS, ROOT, Suite
 from tests.support import forks
 from tests.support.faulty_system import CHAOS
+from tests.support.preload import library
 from tests.support.waiting import running_for, wait_until
 
 SHORT = ("--threads", "20", "--pause", "1s", "--duration", "10s")
@@ -74,6 +75,17 @@ def test_three_faults_lose_nothing_and_leave_a_table_and_no_process(
         assert row["after"]["total"] > 0
     assert running_for(tmp_path / "var") == []
     assert list((tmp_path / "var" / rollback.FOLDER).iterdir()) == []
+
+
+def test_a_suite_on_a_slow_disk_is_steady_before_and_after_a_fault(start_suite, tmp_path):
+    """There a check is still in flight for a moment after its answer, until its lines are synced."""
+    delay = tmp_path / "delay"
+    delay.write_text("30")  # milliseconds
+    suite = start_suite(LD_PRELOAD=str(library("slow_disk", tmp_path)), SLOW_DISK=str(delay))
+    done = suite.run("faults", "run", "receptor-down", "--here", "--runs", str(tmp_path / "runs"), *SHORT)
+    assert done.returncode in TOO_FEW, done.stdout + done.stderr
+    (row,) = table(tmp_path / "runs")
+    assert (row["steady"], row["lost"]) == (True, 0)
 
 
 def stopped(suite: Suite, name: str) -> bool:
