@@ -34,6 +34,41 @@ _POLL = 0.05  # seconds
 _RETURN = 5.0  # seconds after `undo` for a port to be open again
 
 
+class _SlowEnd:
+    """Time the first end among the processes that have outlived an `inject`, until `is_over` is set."""
+
+    def __init__(
+        self, processes: list[psutil.Process], ports: set[int], injected: float, is_over: threading.Event
+    ) -> None:
+        """`ports` are those on which the processes still listen."""
+        self._processes = processes
+        self._ports = ports
+        self._injected = injected
+        self._is_over = is_over
+        self._delays: list[int] = []  # two threads look, and the first to see the end counts
+        threading.Thread(target=self._watch, daemon=True).start()
+
+    def measure_delay(self) -> int:
+        """Return the microseconds from `inject` to the end, or 0 if there has been none.
+
+        A quick monitor reports the fault before the next poll, or while a server that has closed its port is exiting.
+        """
+        if not (self._delays or self._is_over.is_set()):
+            is_exiting = bool(self._ports and self._ports - list_listeners().keys())
+            wait_until(self._look, _AT_ONCE if is_exiting else 0)
+        return self._delays[0] if self._delays else 0
+
+    def _watch(self) -> None:
+        while self._processes and not self._is_over.wait(_POLL):
+            if self._look():
+                return
+
+    def _look(self) -> bool:
+        if any(map(_has_ended, self._processes)):
+            self._delays.append(round((time.monotonic() - self._injected) * 1e6))
+        return bool(self._delays)
+
+
 class SignWatch:
     """The signs of one experiment's injections. Create it before the first, and call its steps around each."""
 
@@ -48,7 +83,7 @@ class SignWatch:
         self._neighbours = self._list_neighbours()
         self._has_churn = False  # servers have come or gone without an injection
         self._has_neighbour_churn = False  # a neighbour was among those that went
-        self._delay = 0
+        self._slow_end: _SlowEnd | None = None  # of the latest injection, if nothing ended at once
         self._is_over = threading.Event()
         self._declared: list[psutil.Process] = []  # of the `[[process]]` tables
         self._containers: list[Process] = []  # the running tables that only commands reach
@@ -86,7 +121,7 @@ class SignWatch:
     def after_injection(self) -> None:
         """Look for what has gone at once, and go on watching for a slower end."""
         injected = time.monotonic()
-        self._delay = 0
+        self._slow_end = None
         self._emptied_ports = set()
         self._is_over = threading.Event()
         mortal = [*self._declared, *filter(self._is_settled, self._list_servers())]
@@ -100,11 +135,12 @@ class SignWatch:
         for port, servers in self._servers.items():
             if port not in open_ports or (servers and all(map(_has_ended, servers))):
                 self._emptied_ports.add(port)
-        threading.Thread(target=self._time_end, args=(mortal, injected, self._is_over), daemon=True).start()
+        ports = {port for port in open_ports if not set(self._servers.get(port, ())).isdisjoint(mortal)}
+        self._slow_end = _SlowEnd(mortal, ports, injected, self._is_over)
 
     def get_delay(self) -> int:
         """Return for how many microseconds a process outlived the latest `inject`, as in a graceful shutdown."""
-        return self._delay
+        return self._slow_end.measure_delay() if self._slow_end else 0
 
     def before_undo(self) -> None:
         """Look again, since a graceful shutdown or an alarm takes its time."""
@@ -150,12 +186,6 @@ class SignWatch:
     def _is_settled(self, server: psutil.Process) -> bool:
         """Return whether no server like this one has ended unprovoked."""
         return not (self._has_neighbour_churn if server in self._neighbours else self._has_churn)
-
-    def _time_end(self, mortal: list[psutil.Process], injected: float, is_over: threading.Event) -> None:
-        while mortal and not is_over.wait(_POLL):
-            if any(map(_has_ended, mortal)):
-                self._delay = round((time.monotonic() - injected) * 1e6)
-                return
 
     def _find(self, table: Process) -> Iterable[psutil.Process]:
         """Yield a table's main processes, but none that only started a server: a reloader's child outlives it."""

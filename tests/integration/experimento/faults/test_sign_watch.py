@@ -4,6 +4,7 @@ import signal
 import socket
 import subprocess
 import sys
+import threading
 from contextlib import ExitStack, closing
 
 import psutil
@@ -170,6 +171,30 @@ def test_a_slow_end_is_timed(machine):
     top, _server = machine.start()
     watch = machine.watch()
     machine.inject(watch, later=lambda: (kill(top), wait_until(watch.get_delay, 5)))
+    assert watch.get_delay() > 0
+
+
+def test_a_slow_end_is_known_to_an_alarm_that_comes_before_the_next_poll(machine, monkeypatch):
+    monkeypatch.setattr(sign_watch, "_POLL", 600)
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.inject(watch)
+    assert watch.get_delay() == 0
+    kill(top)
+    assert watch.get_delay() > 0
+
+
+def test_the_end_of_a_server_that_has_closed_its_port_is_awaited(machine, monkeypatch):
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.inject(watch)
+
+    def list_nothing_and_end():
+        threading.Timer(0.1, top.kill).start()
+        return {}
+
+    monkeypatch.setattr(sign_watch, "_AT_ONCE", 60)
+    monkeypatch.setattr(sign_watch, "list_listeners", list_nothing_and_end)
     assert watch.get_delay() > 0
 
 
