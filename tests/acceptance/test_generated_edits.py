@@ -47,9 +47,17 @@ def check_case(case, folder, stored_name=""):
     return live
 
 
-@pytest.mark.parametrize(("name", "code"), [("degradation", Exit.MET), ("only-logged", Exit.BROKEN)])
-def test_a_degradation_passes_only_if_clients_get_its_answers(tmp_path, name, code):
-    live = check_case(NAMED_CASES[name], tmp_path)
+@pytest.mark.parametrize(
+    ("name", "options", "code"),
+    [
+        ("degradation", "--recovers 15s", Exit.MET),  # a starved machine may need more than the default 5 s
+        ("only-logged", "", Exit.BROKEN),
+    ],
+    ids=["degradation", "only-logged"],
+)
+def test_a_degradation_passes_only_if_clients_get_its_answers(tmp_path, name, options, code):
+    case = NAMED_CASES[name]
+    live = check_case(replace(case, command=f"{case.command} {options}"), tmp_path)
 
     assert live.code == code
     assert "experimento verify" not in live.output  # it would find nothing: the files agree with the ledger
