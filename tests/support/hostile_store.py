@@ -68,6 +68,8 @@ def plant(client: redis.Redis, bad: str | bytes) -> None:
 
 def change_types(client: redis.Redis) -> None:
     """Give every key a type that the suite does not expect."""
+    transaction = client.pipeline()  # a live worker would create a deleted key again, with its usual type
     for key, kind in entries.KINDS.items():
-        client.delete(key)
-        client.set(key, "x") if kind != "string" else client.lpush(key, "x")
+        transaction.delete(key)
+        transaction.set(key, "x") if kind != "string" else transaction.lpush(key, "x")
+    transaction.execute()
