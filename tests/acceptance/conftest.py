@@ -275,7 +275,9 @@ def clone(tmp_path: Path) -> Iterator[Path]:
     left = shutil.ignore_patterns("__pycache__", "*.pid", "*.log", "*.sqlite3*", "cell-*")  # leftovers of manual runs
     shutil.copytree(ROOT / "examples", folder / "examples", ignore=left)
     for path in ROOT.iterdir():
-        if path.name not in ("examples", "runs", "var"):
+        if path.is_file():  # a command may write to it, as `init` does to `.gitignore`
+            shutil.copy(path, folder)
+        elif path.name not in ("examples", "runs", "var"):
             (folder / path.name).symlink_to(path)
     yield folder
     for process in running_for(tmp_path):
