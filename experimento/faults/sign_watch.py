@@ -31,6 +31,7 @@ from experimento.system.reading import System
 _AT_ONCE = 0.25  # seconds after `inject` has returned, for a signal to take effect
 _WITH_INJECT = 0.05  # the same, for a signal that ends its process on the spot
 _POLL = 0.05  # seconds
+_LISTING_SHARE = 0.05  # of the time, at most, goes to listing ports: under load, one listing is slow
 _RETURN = 5.0  # seconds after `undo` for a port to be open again
 
 
@@ -45,28 +46,46 @@ class _SlowEnd:
         self._ports = ports
         self._injected = injected
         self._is_over = is_over
-        self._delays: list[int] = []  # two threads look, and the first to see the end counts
-        threading.Thread(target=self._watch, daemon=True).start()
+        self._ends: list[int] = []  # two threads look, and the first to see the end counts
+        self._closings: list[int] = []  # likewise, for a port
+        threading.Thread(target=self._watch_processes, daemon=True).start()
+        threading.Thread(target=self._watch_ports, daemon=True).start()
 
     def measure_delay(self) -> int:
         """Return the microseconds from `inject` to the end, or 0 if there has been none.
 
         A quick monitor reports the fault before the next poll, or while a server that has closed its port is exiting.
+        Until it exits, the closing stands for its end. The exit then counts, as it may have served open connections.
         """
-        if not (self._delays or self._is_over.is_set()):
-            is_exiting = bool(self._ports and self._ports - list_listeners().keys())
-            wait_until(self._look, _AT_ONCE if is_exiting else 0)
-        return self._delays[0] if self._delays else 0
+        if not (self._ends or self._is_over.is_set()):
+            wait_until(self._check_ended, _AT_ONCE if self._check_closed() else 0)
+        return (self._ends or self._closings or [0])[0]
 
-    def _watch(self) -> None:
+    def _watch_processes(self) -> None:
         while self._processes and not self._is_over.wait(_POLL):
-            if self._look():
+            if self._check_ended():
                 return
 
-    def _look(self) -> bool:
+    def _watch_ports(self) -> None:
+        pause = _POLL
+        while self._ports and not (self._is_over.wait(pause) or self._ends):
+            started = time.monotonic()
+            if self._check_closed():
+                return
+            pause = max(_POLL, (time.monotonic() - started) / _LISTING_SHARE)
+
+    def _check_ended(self) -> bool:
         if any(map(_has_ended, self._processes)):
-            self._delays.append(round((time.monotonic() - self._injected) * 1e6))
-        return bool(self._delays)
+            self._ends.append(self._measure_elapsed())
+        return bool(self._ends)
+
+    def _check_closed(self) -> bool:
+        if self._ports and self._ports - list_listeners().keys():
+            self._closings.append(self._measure_elapsed())
+        return bool(self._closings)
+
+    def _measure_elapsed(self) -> int:
+        return round((time.monotonic() - self._injected) * 1e6)
 
 
 class SignWatch:

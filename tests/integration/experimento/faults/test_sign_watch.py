@@ -21,9 +21,10 @@ from experimento.system.reading import read_system
 from tests.support.waiting import free_port, wait_until
 
 SERVER = """
-import os, socket, sys, time
+import os, signal, socket, sys, time
 if port := int(sys.argv[1]):
     server = socket.create_server(("127.0.0.1", port))
+    signal.signal(signal.SIGUSR1, lambda *_: server.close())
 if sys.argv[2:] and os.fork():
     os.wait()
 print(os.getpid(), flush=True)
@@ -93,6 +94,11 @@ def kill(process):
 def suspend(process):
     process.send_signal(signal.SIGSTOP)
     wait_until(lambda: process.status() == psutil.STATUS_STOPPED, 5)
+
+
+def close_port(process):
+    process.send_signal(signal.SIGUSR1)
+    wait_until(lambda: process.port not in list_listeners(), 5)
 
 
 def test_a_server_that_carries_on_is_no_sign(machine):
@@ -196,6 +202,36 @@ def test_the_end_of_a_server_that_has_closed_its_port_is_awaited(machine, monkey
     monkeypatch.setattr(sign_watch, "_AT_ONCE", 60)
     monkeypatch.setattr(sign_watch, "list_listeners", list_nothing_and_end)
     assert watch.get_delay() > 0
+
+
+def test_a_closed_port_stands_for_a_slow_end_until_the_server_exits(machine, monkeypatch):
+    monkeypatch.setattr(sign_watch, "_POLL", 600)
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.inject(watch)
+    close_port(top)
+    closed = watch.get_delay()
+    assert closed > 0
+    assert watch.get_delay() == closed
+    kill(top)
+    assert watch.get_delay() > closed
+
+
+def test_a_port_that_closes_is_noticed_before_any_alarm(machine, monkeypatch):
+    top, _server = machine.start()
+    watch = machine.watch()
+    machine.inject(watch)
+    is_listed = threading.Event()
+
+    def list_nothing_once():
+        was_listed = is_listed.is_set()
+        is_listed.set()
+        return list_listeners() if was_listed else {}
+
+    monkeypatch.setattr(sign_watch, "list_listeners", list_nothing_once)
+    assert is_listed.wait(30)
+    wait_until(watch.get_delay, 5)
+    assert top.poll() is None
 
 
 def test_a_server_that_started_during_the_run_is_no_sign(machine):
