@@ -130,32 +130,39 @@ def _list_alarmed(record: FaultRecord) -> list[int]:
 
 
 def _iter_request_signs(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> Iterator[tuple[int, str]]:
-    """Yield the number of each injection that the requests show, and how."""
+    """Yield the number of each injection that the requests show, and how.
+
+    An `undo` that restarts a server breaks requests by itself, so only what went wrong before it counts.
+    """
     outages = measure_outages(run, measures, count_unknown_outcomes(run, measures), assume_earliest=True)
     is_judged = ~flag_unjudged(run, measures)
     is_usual = is_judged & ~flag_during_faults(run, measures)
-    is_bad = _flag_failed_or_slow(run, assume_earliest_ends(run, measures), is_usual)
+    is_bad, slow_limit = _flag_failed_or_slow(run, assume_earliest_ends(run, measures), is_usual)
     values = np.array([record.value for record in run.counted], object)
     has_value = np.array([value is not None for value in values], bool)
     healthy_since = 0
     for number, fault in enumerate(faults):
-        is_during = is_judged & (measures.intended >= fault.injected) & (measures.intended < fault.undoing)
+        is_decided = np.fmin(measures.done, measures.intended + slow_limit) < fault.undoing
+        is_during = is_judged & (measures.intended >= fault.injected) & is_decided
         is_just_before = (measures.intended >= healthy_since) & (measures.done < fault.started)
         healthy_since = fault.undone
-        has_outage = bool(outages) and outages[number].shortest > 0
+        has_outage = bool(outages) and outages[number].first_seen_down < fault.undoing
         if has_outage or _compute_rise_chance(is_bad[is_usual], is_bad[is_during]) <= _SIGN_ALPHA:
             yield number, _("hubo más peticiones sin servir, o lentas, que sin el fallo")
         elif _have_values_changed(values[is_just_before & has_value].tolist(), values[is_during & has_value].tolist()):
             yield number, _("cambió el valor de count_by")
 
 
-def _flag_failed_or_slow(run: Run, measures: Measures, is_usual: Flags) -> Flags:
-    """With a usual p90 of 0.2 s, a request is slow from 0.6 s. The generator's own delay does not count."""
+def _flag_failed_or_slow(run: Run, measures: Measures, is_usual: Flags) -> tuple[Flags, float]:
+    """Return the flags, and the limit of a slow request. The generator's own delay does not count.
+
+    With a usual p90 of 0.2 s, a request is slow from 0.6 s.
+    """
     lag = np.array([record.lag or 0 for record in run.counted], float)
     latencies = np.fmax(measures.stages[GET], measures.stages[END_TO_END]) - lag
     usual = latencies[is_usual & np.isfinite(latencies)]
     limit = max(STALL, SLOW_FACTOR * float(np.quantile(usual, 0.9))) if len(usual) else np.inf
-    return np.asarray(~measures.served | (latencies > limit))
+    return np.asarray(~measures.served | (latencies > limit)), limit
 
 
 def _have_values_changed(before: Sequence[str], during: Sequence[str]) -> bool:

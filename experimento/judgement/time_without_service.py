@@ -53,6 +53,7 @@ class Outage(NamedTuple):
     silence: float  # the longest time without a good answer, from the return of service until the undo
     resolution: float  # by how much the time between requests may lengthen a duration
     backlog_time: float = inf  # if the load ended amid late work: from `start` until that was done
+    first_seen_down: float = inf  # when a client was first certainly without service
 
     @property
     def seen_duration(self) -> float:
@@ -384,6 +385,7 @@ def _measure_outage(
     seen_ends = [span.candidate.end for span in counted if span.candidate.end.first_seen_up < inf]
     start = worst.start if worst else fault.started
     ends_in_backlog = worst and worst.end == inf and requests.is_late[window & ~requests.is_good][-1]
+    first_bad_rows = np.searchsorted(requests.sent, [span.candidate.start for span in certain])
     return Outage(
         fault,
         start=start,
@@ -395,6 +397,7 @@ def _measure_outage(
         silence=_measure_silence(requests, last_return, min(fault.undoing, float(sent[-1]))),
         resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
         backlog_time=float(requests.ended[window & requests.is_late].max()) - start if ends_in_backlog else inf,
+        first_seen_down=float(requests.due[first_bad_rows].min(initial=inf)),
     )
 
 

@@ -63,6 +63,26 @@ def test_more_failed_or_hanging_requests_show_the_fault(service):
     assert list_verdicts(load(service), "masked>=80%") == ["met"]
 
 
+@pytest.mark.parametrize("mode", ["refuse", "error", "pause"])
+def test_an_outage_that_begins_with_the_undo_shows_no_fault(mode):
+    undo = INJECTION + 10
+    summary = judge(load(Service(spans=((undo, undo + 1.5),), mode=mode)), "masked>=70%")
+    assert (summary["verdict"], summary["fault_signs"]) == ("inconclusive", [])
+
+
+def test_the_open_requests_that_the_undo_cuts_show_no_fault():
+    run = load(Service(latency=0.5))
+    undo = at(INJECTION + 10)
+    records = [
+        record._replace(done=undo + 1, outcome=RequestOutcome.FAILED)
+        if record.intended < undo < record.done
+        else record
+        for record in run.records
+    ]
+    summary = judge(replace(run, records=records), "masked>=80%")
+    assert (summary["verdict"], summary["fault_signs"]) == ("inconclusive", [])
+
+
 def test_the_usual_failures_of_a_service_rarely_pass_for_a_fault():
     runs = (load(Service(usual=usual), seed=seed) for usual in (0.001, 0.01, 0.05) for seed in range(30))
     assert sum(bool(judge(run, "masked>=80%")["fault_signs"]) for run in runs) <= 3
