@@ -3,7 +3,8 @@
 A client is without service if its request fails, hangs far longer than usual, or gets the suite's `No disponible`. Each
 of these *symptoms* may also occur without a fault, so only a burst of one counts. Service is back with the first good
 request after the last burst, or with the last late answer if that comes later. If service comes back for a while and
-then fails again, those are two outages, and the longer one counts. Times are microseconds.
+then fails again, those are two outages, and the longer one counts. An outage that begins only with the undo counts
+from there. Times are microseconds.
 """
 
 from collections.abc import Iterator, Sequence
@@ -44,7 +45,7 @@ class Outage(NamedTuple):
     """What the clients saw of one injection. The three durations are infinite if service was not seen to return."""
 
     fault: ActiveFault
-    start: float  # the injection, unless a later outage was longer than the first
+    start: float  # the injection, unless the longest outage began later
     first_return: float  # when service returned for the first time
     parts: int  # the outages that followed this injection; the durations are those of the longest
     duration: float  # the best estimate
@@ -102,6 +103,7 @@ class _Candidate(NamedTuple):
     """Failures that may be an outage, or a part of one."""
 
     start: float  # when the first of their requests was sent
+    noticed: float  # when that request was due
     end: _End
     confidence: _Confidence
     is_burst: bool = True  # otherwise they are scattered, and service went on between them
@@ -308,7 +310,8 @@ def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, faul
         end = _locate_end(rows[burst.first : burst.last + 1], window, requests)
         if not is_burst_over(burst, failed, symptom.usual_share):
             end = end._replace(first_seen_up=inf)
-        return _Candidate(float(requests.sent[rows[burst.first]]), end, confidence)
+        first = rows[burst.first]
+        return _Candidate(float(requests.sent[first]), float(requests.due[first]), end, confidence)
 
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS):
         begins_with_fault = requests.sent[rows[burst.first]] < fault.injected + _HANG
@@ -320,24 +323,30 @@ def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, faul
             yield describe_burst(burst, _Confidence.POSSIBLE)
 
     # One failure under the fault is no burst, but the service was never seen to fail otherwise.
-    scattered = rows[failed & (requests.sent[rows] <= fault.undone)]
-    if symptom.flawless_requests and len(scattered):
-        confidence = _Confidence.LIKELY if symptom.flawless_requests >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
-        start = float(requests.sent[scattered[0]])
-        yield _Candidate(start, _locate_end(scattered, window, requests), confidence, is_burst=False)
+    if not symptom.flawless_requests:
+        return
+    confidence = _Confidence.LIKELY if symptom.flawless_requests >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
+    failures = rows[failed & (requests.sent[rows] <= fault.undone)]
+    is_before_undo = requests.due[failures] < fault.undoing
+    for scattered in (failures[is_before_undo], failures[~is_before_undo]):
+        if len(scattered):
+            start, noticed = float(requests.sent[scattered[0]]), float(requests.due[scattered[0]])
+            yield _Candidate(start, noticed, _locate_end(scattered, window, requests), confidence, is_burst=False)
 
 
 def _list_outage_starts(fault: ActiveFault, candidates: Sequence[_Candidate]) -> list[float]:
-    """Return the injection, and the start of each burst that follows an outage and then a time of stable service.
+    """Return the injection, and the start of each burst that follows an outage or the undo, after stable service.
 
     A watchdog ends a crash after 1 s, and the undo restarts the service 10 s later. That is no outage of 11 s.
+    Nor is it one if a spare hid the crash altogether.
     """
     starts: list[float] = [fault.started]
-    up_since = -inf
+    up_since: float = fault.started
     has_had_outage = False
-    for burst in sorted((candidate for candidate in candidates if candidate.is_burst), key=lambda burst: burst.start):
-        follows_stable_service = has_had_outage and burst.start - up_since >= _STABLE_TIME
-        if burst.does_count and follows_stable_service:
+    bursts = (candidate for candidate in candidates if candidate.is_burst or candidate.noticed >= fault.undoing)
+    for burst in sorted(bursts, key=lambda burst: burst.start):
+        may_be_apart = has_had_outage or burst.noticed >= fault.undoing
+        if burst.does_count and may_be_apart and burst.start - up_since >= _STABLE_TIME:
             starts.append(burst.start)
         has_had_outage |= burst.does_count
         # The same burst may also be a suspect. Sorting is stable, so that one comes second.
@@ -385,19 +394,18 @@ def _measure_outage(
     seen_ends = [span.candidate.end for span in counted if span.candidate.end.first_seen_up < inf]
     start = worst.start if worst else fault.started
     ends_in_backlog = worst and worst.end == inf and requests.is_late[window & ~requests.is_good][-1]
-    first_bad_rows = np.searchsorted(requests.sent, [span.candidate.start for span in certain])
     return Outage(
         fault,
         start=start,
         first_return=max((span.end for span in counted if span.start == fault.started), default=fault.started),
-        parts=len(starts),
+        parts=len({span.start for span in counted}) or 1,
         duration=worst.duration if worst else 0.0,
         shortest=max([0.0, *(span.candidate.end.last_seen_down - span.start for span in certain)]),
         longest=max((span.duration for span in spans), default=0.0),
         silence=_measure_silence(requests, last_return, min(fault.undoing, float(sent[-1]))),
         resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
         backlog_time=float(requests.ended[window & requests.is_late].max()) - start if ends_in_backlog else inf,
-        first_seen_down=float(requests.due[first_bad_rows].min(initial=inf)),
+        first_seen_down=min((span.candidate.noticed for span in certain), default=inf),
     )
 
 

@@ -93,12 +93,18 @@ def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:
     if any(outage.duration == inf for outage in outages):
         return _(WORK_DONE_AFTER_LOAD, time=time)
     injections = len(outages)
-    if any(outage.parts > 1 for outage in outages):
-        parts = sum(outage.parts for outage in outages if outage.duration)
-        return _("hubo {n} cortes, y el más largo duró {time}", n=count(parts), time=time)
+    if any(outage.parts > 1 or outage.start > outage.fault.started for outage in outages):
+        return _describe_parts(sum(outage.parts for outage in outages if outage.duration), time)
     if injections == 1:
         return _("el servicio volvió {time} después de la inyección", time=time)
     return _("en la peor de {n} inyecciones, el servicio volvió {time} después", n=count(injections), time=time)
+
+
+def _describe_parts(parts: int, longest: str) -> str:
+    """Describe outages of which some began later than their injection."""
+    if parts == 1:
+        return _("el único corte llegó después de deshacer el fallo, y duró {time}", time=longest)
+    return _("hubo {n} cortes, y el más largo duró {time}", n=count(parts), time=longest)
 
 
 def _explain_held_process(run: Run) -> str:
@@ -131,7 +137,8 @@ def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence
     for outage, undo_time in zip(outages, _list_undo_times(run, outages), strict=True):
         hold = undo_time - outage.fault.started
         # A cache may hide a brief fault altogether, so one that nobody noticed must have lasted too.
-        has_outlasted_outage = hold > outage.duration if outage.duration else hold >= DEFAULT_HOLD
+        is_noticed = outage.first_return > outage.fault.started
+        has_outlasted_outage = hold > outage.duration if is_noticed else hold >= DEFAULT_HOLD
         if _is_within(requirement, hold) and not has_outlasted_outage:
             return _(
                 "el experimento deshizo el fallo a los {time}, así que no se probó que el sistema vuelva por sí solo; "

@@ -97,6 +97,10 @@ CASES = {  # the service, the load, the seconds without service, and the verdict
     "one paused replica of three": (down(5, broken=1 / 3, mode="pause"), {}, 5, "not_met"),
     "a cache hides the start": (down(10, after=6), {}, 10, "not_met"),
     "a second outage after the undo": (Service(((7, 7.8), (20, 21)), usual=0.05), {}, 1, "met"),
+    "only the undo is noticed": (down(10.5, after=10), {}, 0.5, "met"),
+    "only the undo is noticed, among usual errors": (down(11, after=10, usual=0.05), {}, 1, "met"),
+    "one request fails at the undo": (down(10.02, after=10), {}, 0.02, "met"),
+    "the undo causes a long outage": (down(14, after=10), {}, 4, "not_met"),
     "a long second outage": (Service(((7, 7.8), (12, 17))), {}, 5, "not_met"),
     "service is back for only a moment": (Service(((7, 7.8), (8.5, 9.5))), {}, 2.5, "not_met"),
     "every user hangs": (down(0.5, mode="hang"), {"users": 1}, 3, "not_met"),
@@ -129,6 +133,18 @@ def test_usual_failures_seldom_spoil_a_pass(usual) -> None:
     verdicts = count_verdicts(down(0.8, usual=usual), rate=20, runs=100)
     assert verdicts["not_met"] <= 2
     assert verdicts["met"] >= 88
+
+
+def test_an_outage_at_the_undo_is_named_and_does_not_make_up_for_a_brief_fault() -> None:
+    run = simulate_load(down(3.5, after=3), hold=3)
+    assert judge(run)["verdict"] == "met"
+    assert "el único corte llegó después de deshacer el fallo" in judge(run)["reason"]
+    assert judge(run, "time_without_service<4s")["verdict"] == "inconclusive"
+
+
+def test_an_outage_at_the_undo_does_not_hide_the_scattered_failures_before_it() -> None:
+    spans = ((10, 10.02), (13, 13.02), (17, 17.5))
+    assert judge(simulate_load(Service(spans)))["verdict"] == "inconclusive"
 
 
 def test_a_pause_too_brief_to_count_still_prevents_a_stricter_pass() -> None:
