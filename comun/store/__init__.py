@@ -19,7 +19,7 @@ from comun.store.handshake import HandshakeRefused, describe_refusal, is_unknown
 from comun.store.sentinel import SentinelLoginRefused, resolve_url
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
-INTAKE_GROUPS = "suite:intake-groups"  # hash: the first id of each group in an intake file, see intake_files.py
+INTAKE_GROUPS = "suite:intake-groups"  # hash: id in an intake file → 1, or 2 once it has ended; see intake_files.py
 FORMAT = "suite:format"  # string: the version of these keys; absent means 1, and only a later version writes it
 CLOCK = "suite:clock"  # string: microseconds; advances only while there is a leader, see outbox.py
 WRITERS = "suite:writers:"  # + writer: string with expiry: the number of its last write

@@ -1,8 +1,9 @@
 """Keep each accepted check on the API's own disk until it has ended, so that no store can lose it (decision 0045).
 
 Each API process appends its groups of ids to an *intake file* of its own, a SQLite database in VAR_DIR/intake. The
-write that puts a group in the outbox also leaves a marker for it in the store. A store that has lost the marker has
-lost that write too, so the group is written again. A group with a marker and no id in the outbox has ended.
+write that puts a group in the outbox also leaves a marker for each id in the store, which the log manager changes once
+that check has ended. A group is deleted only when all its markers say so. If the store has lost them, or has lost an
+unfinished id from the outbox, the group is written again.
 
 Each folder also has a note of every other API's folder, so that `verify` knows of them after the store has forgotten.
 """
@@ -104,6 +105,10 @@ class IntakeFile:
             return {}
         with self._open() as db:
             return {number: ids for number, ids in db.execute(_SELECT_GROUPS) if number != self._unconfirmed}
+
+    def replace_group(self, number: int, group: Group) -> None:
+        with self._open() as db:
+            db.execute("UPDATE groups SET ids = ? WHERE number = ?", (group, number))
 
     def delete_groups(self, groups: dict[int, Group]) -> None:
         with self._open() as db, db:
@@ -248,16 +253,30 @@ class IntakeFiles:
         ended: dict[int, Group] = {}
         restored = 0
         for (number, group), state in zip(groups.items(), states, strict=True):
-            if state is GroupState.FORGOTTEN and (ids := _parse_group(group)):
-                self._outbox.add(ids, self._grace, counting=self._count_accepted(make_requested(ids)), marks=True)
-                restored += len(ids)
-            elif state is not GroupState.IN_FLIGHT:
+            if state is GroupState.ENDED:
                 ended[number] = group
+            elif state is not GroupState.IN_FLIGHT:
+                ids = _parse_group(group)
+                if ids != group.split():  # a damaged id would never end
+                    file.replace_group(number, " ".join(ids))
+                elif ids:
+                    self._restore(ids, state)
+                    restored += len(ids)
+                else:
+                    ended[number] = group
         if restored:
             log.warning("Consultas aceptadas que el broker había perdido, devueltas al outbox: %d", restored)
         if ended:
-            file.delete_groups(ended)  # first: a group that outlived its marker would count as lost
+            file.delete_groups(ended)  # first: a group that outlived its markers would count as lost
             self._outbox.unmark(list(ended.values()))
+
+    def _restore(self, ids: Sequence[str], state: GroupState) -> None:
+        """Write a group again. The ledger adds no line for those of its checks that had ended."""
+        if state is GroupState.EVICTED:  # it is counted already
+            self._outbox.unmark([" ".join(ids)])
+            self._outbox.add(ids, self._grace, marks=True)
+        else:
+            self._outbox.add(ids, self._grace, counting=self._count_accepted(make_requested(ids)), marks=True)
 
     def _sweep_at_exit(self) -> None:
         """Wait briefly for this API's checks to end. One that ended later would return if the store were emptied."""

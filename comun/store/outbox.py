@@ -25,8 +25,20 @@ from comun.store.script import Script
 REPLICATION_TIMEOUT = 500  # milliseconds to wait for replicas to confirm a write
 _GROUPS_PER_CALL = 200  # a script blocks the store while it runs
 _CHUNK = 1_000  # ids per command; Lua's stack holds 8,000 values
+# The marker of a saved id. Only `Outbox.finish` sets the second, so no key that a full Redis evicts can imitate an end.
+_WRITTEN, _ENDED = "1", "2"
 
-# Arguments: the clock, outbox and writer keys, the key of the groups' markers (empty for none), the write number (0 for
+
+class GroupState(IntEnum):
+    """What the store knows of a group of ids that was added with markers."""
+
+    FORGOTTEN = 0  # nothing: it has lost the whole write, and so the count of these checks too
+    IN_FLIGHT = 1  # the ids that have not ended are in the outbox
+    ENDED = 2  # every id is marked as ended
+    EVICTED = 3  # it had the write, and has lost either the outbox or the markers since
+
+
+# Arguments: the clock, outbox and writer keys, the key of the ids' markers (empty for none), the write number (0 for
 # none), the clock's initial value, the grace period, the number of ids, the ids, then the counter commands as JSON.
 # Returns the number of pending checks.
 _ADD = f"""{RUN}{IS_NEW}
@@ -35,11 +47,17 @@ local now = redis.call('GET', clock)  -- a key of the wrong type fails here, bef
 local pending = redis.call('ZCARD', outbox)
 local is_marked = markers ~= '' and redis.call('HEXISTS', markers, ARGV[9]) == 1
 if not is_marked and (number == '0' or is_new(writer, number)) then
-  if markers ~= '' then redis.call('HSET', markers, ARGV[9], 1) end
   if not now then redis.call('SET', clock, start) end
   local due = string.format('%.0f', (tonumber(now) or tonumber(start)) + grace)
-  for place = 9, 8 + count do
-    pending = pending + redis.call('ZADD', outbox, 'NX', due, ARGV[place])
+  for first = 9, 8 + count, {_CHUNK} do
+    local scored, marked = {{}}, {{}}
+    for i = 1, math.min({_CHUNK}, 9 + count - first) do
+      local id = ARGV[first + i - 1]
+      scored[2 * i - 1], scored[2 * i] = due, id
+      marked[2 * i - 1], marked[2 * i] = id, '{_WRITTEN}'
+    end
+    if markers ~= '' then redis.call('HSET', markers, unpack(marked)) end
+    pending = pending + redis.call('ZADD', outbox, 'NX', unpack(scored))
   end
   run(ARGV[9 + count])
 else
@@ -48,20 +66,20 @@ end
 return pending
 """
 
-# Arguments: the outbox, attempts and latest-ended keys, the prefix of the result keys, then up to 1,000 ids. A check
-# without a result in this store stays. That happens when the store lost recent writes in a failover or power failure;
-# the check is then resent, ends again and is counted.
-_FINISH = """
-local outbox, attempts, latest, results = unpack(ARGV, 1, 4)
-local ids = {}
-for place = 5, #ARGV do
+# Arguments: the outbox, attempts, latest-ended and markers keys, the prefix of the result keys, then up to 1,000 ids. A
+# check without a result in this store stays. That happens when the store lost recent writes in a failover or power
+# failure; the check is then resent, ends again and is counted.
+_FINISH = f"""
+local outbox, attempts, latest, markers, results = unpack(ARGV, 1, 5)
+local ids = {{}}
+for place = 6, #ARGV do
   local id = ARGV[place]
   local second = math.floor(tonumber(string.sub(id, 1, 8) .. string.sub(id, 10, 13), 16) / 1000)
   if redis.pcall('HEXISTS', results .. second, id) ~= 0 then ids[#ids + 1] = id end
 end
 if #ids == 0 then return end
 local scores = redis.call('ZMSCORE', outbox, unpack(ids))
-local retried = redis.call('EXISTS', attempts) == 1 and redis.call('HMGET', attempts, unpack(ids)) or {}
+local retried = redis.call('EXISTS', attempts) == 1 and redis.call('HMGET', attempts, unpack(ids)) or {{}}
 local greatest = 0
 for place, score in ipairs(scores) do
   if score and not retried[place] then greatest = math.max(greatest, tonumber(score)) end
@@ -69,22 +87,47 @@ end
 if greatest > (tonumber(redis.call('GET', latest) or 0) or 0) then
   redis.call('SET', latest, string.format('%.0f', greatest))
 end
+local ended = {{}}
+for place, marker in ipairs(redis.call('HMGET', markers, unpack(ids))) do
+  if marker then  -- a scheduled check has none
+    ended[#ended + 1] = ids[place]
+    ended[#ended + 1] = '{_ENDED}'
+  end
+end
+if #ended > 0 then redis.call('HSET', markers, unpack(ended)) end
 redis.call('ZREM', outbox, unpack(ids))
 redis.call('HDEL', attempts, unpack(ids))
 """
 
 # Arguments: the markers and outbox keys, then groups of ids that are separated by spaces. Returns a `GroupState` each.
-_READ_GROUP_STATES = """
+# A store loses whole keys or whole writes, so the first id that has not ended stands for the rest.
+_READ_GROUP_STATES = f"""
+local markers, outbox = ARGV[1], ARGV[2]
 local function read_state(group)
-  if redis.call('HEXISTS', ARGV[1], string.match(group, '%S*')) == 0 then return 0 end
+  local is_marked = redis.call('HEXISTS', markers, string.match(group, '%S*')) == 1
   for id in string.gmatch(group, '%S+') do
-    if redis.call('ZSCORE', ARGV[2], id) then return 1 end
+    if not is_marked then
+      if redis.call('ZSCORE', outbox, id) then return {GroupState.EVICTED:d} end
+    elseif redis.call('HGET', markers, id) ~= '{_ENDED}' then
+      return redis.call('ZSCORE', outbox, id) and {GroupState.IN_FLIGHT:d} or {GroupState.EVICTED:d}
+    end
   end
-  return 2
+  return is_marked and {GroupState.ENDED:d} or {GroupState.FORGOTTEN:d}
 end
-local states = {}
+local states = {{}}
 for place = 3, #ARGV do states[place - 2] = read_state(ARGV[place]) end
 return states
+"""
+
+# Arguments: the markers key, then groups of ids that are separated by spaces.
+_UNMARK = f"""
+for place = 2, #ARGV do
+  local ids = {{}}
+  for id in string.gmatch(ARGV[place], '%S+') do ids[#ids + 1] = id end
+  for first = 1, #ids, {_CHUNK} do
+    redis.call('HDEL', ARGV[1], unpack(ids, first, math.min(first + {_CHUNK} - 1, #ids)))
+  end
+end
 """
 
 # Arguments: the outbox and attempts keys, then the id, score and attempts of each check.
@@ -108,14 +151,6 @@ end
 """
 
 
-class GroupState(IntEnum):
-    """What the store knows of a group of ids that was added with a marker."""
-
-    FORGOTTEN = 0  # the marker is gone, so the store has lost the write
-    IN_FLIGHT = 1  # some of the ids are in the outbox
-    ENDED = 2  # all have left it
-
-
 class Pending(NamedTuple):
     """A check whose next attempt is due."""
 
@@ -134,6 +169,7 @@ class Outbox:
         self._add = Script(client, _ADD)
         self._finish = Script(client, _FINISH)
         self._read_group_states = Script(client, _READ_GROUP_STATES)
+        self._unmark = Script(client, _UNMARK)
         self._postpone = Script(client, _POSTPONE)
 
     def add(
@@ -148,7 +184,7 @@ class Outbox:
         """Add ids, first due after `grace` microseconds, and run the `counting` commands. Return the outbox's size.
 
         `counting` holds the Redis commands that update counters. `write` is an idempotency key. With `marks`, the
-        ids are a group of an intake file: the write leaves its marker, and does nothing if that is there already.
+        ids are a group of an intake file: the write leaves their markers, and does nothing if they exist already.
 
         Takes one round trip. A retry with the same `write` is safe, even if the checks have ended since. Without
         `write`, a retry repeats `counting`. Raises StoreUnavailable.
@@ -173,9 +209,10 @@ class Outbox:
         return list(map(GroupState, states))
 
     def unmark(self, groups: Sequence[str]) -> None:
-        """Delete the markers of groups that have left their intake file. Raises StoreUnavailable."""
+        """Delete the markers of groups of ids, which spaces separate. Raises StoreUnavailable."""
         with store.translate_errors():
-            self._client.hdel(store.INTAKE_GROUPS, *(group.partition(" ")[0] for group in groups))
+            for chunk in batched(groups, _GROUPS_PER_CALL, strict=False):
+                self._unmark(store.INTAKE_GROUPS, *chunk)
 
     def clock(self, start: int, step: int = 0) -> int:
         """Advance the clock by `step` and return its time in microseconds. A new clock begins at `start`.
@@ -258,10 +295,11 @@ class Outbox:
             self._postpone(store.OUTBOX, store.ATTEMPTS, *args)
 
     def finish(self, ids: Sequence[str]) -> None:
-        """Remove the checks whose results are in this store, and update `latest_ended`."""
+        """Remove the checks whose results are in this store, mark them as ended, and update `latest_ended`."""
+        keys = (store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.INTAKE_GROUPS, store.RESULTS)
         with store.translate_errors():
             for chunk in batched(ids, _CHUNK, strict=False):
-                self._finish(store.OUTBOX, store.ATTEMPTS, store.LATEST_ENDED, store.RESULTS, *chunk)
+                self._finish(*keys, *chunk)
 
     def replace_results(self, checks: Sequence[Check]) -> None:
         """Overwrite the stored results of these checks, unless they were trimmed. Raises StoreUnavailable."""

@@ -1,5 +1,6 @@
 """A check that got 200 has exactly one answer line after a power cut, and after its store has forgotten it."""
 
+import itertools
 import json
 import random
 import signal
@@ -174,6 +175,33 @@ def test_two_apis_lose_nothing_however_a_plain_redis_forgets(plain_redis, launch
         plain_redis.client.flushall()
         wait_for_more(accepted, 50)
     assert_each_has_one_line(suite, accepted, second_api)
+
+
+def test_a_full_redis_that_evicts_the_outbox_loses_no_check(plain_redis, launch_suite):
+    suite = launch_suite(BROKER_URL=plain_redis.url, **QUICK).wait_ready()
+    platform = psutil.Process(suite.pid("platform"))
+    platform.suspend()
+    accepted = [ask(suite) for _ in range(30)]
+    client = plain_redis.client
+    client.config_set("maxmemory-policy", "allkeys-lru")
+    client.config_set("maxmemory", client.info("memory")["used_memory"] + 1_000_000)
+    fillers = itertools.count()
+
+    def fill_until_only_the_outbox_is_gone():
+        pipe = client.pipeline(transaction=False)
+        for _ in range(20):
+            pipe.set(f"filler:{next(fillers)}", "x" * 20_000)
+            pipe.hlen(store.INTAKE_GROUPS)  # keeps the markers among the recently used keys
+        return not pipe.exists(store.OUTBOX).execute(raise_on_error=False)[-1]
+
+    wait_until(fill_until_only_the_outbox_is_gone, 60, step=0)
+    client.config_set("maxmemory", 0)
+    with suppress(psutil.NoSuchProcess):  # `up` replaces a worker that hangs
+        platform.resume()
+    wait_until(lambda: not read_saved_ids(suite.var_dir, plain_redis.url), 120, step=0.2)
+    assert len(read_answers(suite)) == 30
+    verified = suite.run("verify", "--format", "json")
+    assert (verified.returncode, json.loads(verified.stdout)["checks"]) == (Exit.MET, len(accepted))
 
 
 @pytest.mark.slow

@@ -6,6 +6,7 @@ import signal
 import sqlite3
 from contextlib import closing, contextmanager
 from dataclasses import replace
+from itertools import combinations
 
 import pytest
 
@@ -87,6 +88,50 @@ def test_forgotten_checks_return_once_although_later_ones_were_written(api):
     api.files.sweep()
     assert sorted(api.outbox.all_ids()) == [forgotten, later]
     assert api.figures.totals()["accepted"] == 2
+
+
+EVICTABLE = (store.OUTBOX, store.INTAKE_GROUPS, store.CLOCK, store.RESULTS + "*")
+
+
+@pytest.mark.parametrize("evicted", [keys for size in (1, 2, 3, 4) for keys in combinations(EVICTABLE, size)], ids=str)
+def test_whichever_keys_are_evicted_each_check_gets_one_line(api, evicted):
+    finished, answered, waiting = api.intake.accept_for(["0000000a", "0000000b", "0000000c"])
+    api.finish(finished)
+    api.results.settle([Check(answered, Status.AVAILABLE, (requested_at(answered),) * 5)])  # it has no line yet
+    api.client.delete(*(key for pattern in evicted for key in api.client.keys(pattern)))
+    api.files.sweep()
+    assert api.list_saved() == [finished, answered, waiting]
+    assert {answered, waiting} <= set(api.outbox.all_ids())
+
+    for check_id in api.outbox.all_ids():
+        api.finish(check_id)
+    api.files.sweep()
+    assert (api.list_saved(), api.client.exists(store.OUTBOX, store.INTAKE_GROUPS)) == ([], 0)
+    assert (api.settings.logs_dir / LOGS).read_text().count("Respuesta recibida") == 3
+
+
+@pytest.mark.parametrize("key", [store.OUTBOX, store.INTAKE_GROUPS])
+def test_a_check_that_returns_after_an_eviction_is_not_counted_again(api, key):
+    check_id = api.intake.accept()
+    api.client.delete(key)
+    api.files.sweep()
+    assert (api.outbox.all_ids(), api.figures.totals()["accepted"]) == ([check_id], 1)
+
+
+def test_a_group_of_more_ids_than_fit_in_one_command_is_kept_and_forgotten(api):
+    ids = api.intake.accept_for(["0000000a"] * 9_001)
+    assert api.client.hlen(store.INTAKE_GROUPS) == api.outbox.size() == len(ids)
+    api.outbox.unmark([" ".join(ids)])
+    assert not api.client.exists(store.INTAKE_GROUPS)
+
+
+def test_a_damaged_id_does_not_keep_its_group_for_ever(api):
+    check_id = api.intake.accept()
+    api.files._own.replace_group(1, f"{check_id} garbled")
+    api.finish(check_id)
+    api.files.sweep()
+    api.files.sweep()
+    assert (api.outbox.all_ids(), api.files._own.read_groups()) == ([], {})
 
 
 def test_a_restart_of_a_store_that_forgets_nothing_repeats_no_ended_check(broker_process, tmp_path):
