@@ -82,6 +82,13 @@ def accounting_install_command(python: str = "") -> str:
     return chain_commands(f"{program} -m ensurepip", with_pip)
 
 
+def rename_command(path: Path, name: str) -> str:
+    """Return the shell command that gives a file another name in its folder."""
+    if sys.platform == "win32":
+        return shell_join("ren", str(path), name)
+    return shell_join("mv", str(path), str(path.with_name(name)))
+
+
 def shell_join(*words: str) -> str:
     """Quote words for the user's shell. A program's path needs `quote_program` instead."""
     return " ".join(map(quote_argument, words))

@@ -10,12 +10,12 @@ from itertools import dropwhile
 from pathlib import Path
 
 from dotenv import dotenv_values, find_dotenv
-from dotenv.parser import parse_stream
+from dotenv.parser import Binding, parse_stream
 
 from comun.errors import ConfigurationError, exit_if_misconfigured
 from comun.i18n.language import _
 from comun.inputs import text_reader
-from comun.installation import IS_INSTALLED, ROOT, WORK_DIR
+from comun.installation import IS_INSTALLED, ROOT, WORK_DIR, rename_command
 from comun.reasons import describe_error
 from comun.secrets import is_secret
 
@@ -28,6 +28,11 @@ _OWN_PREFIXES = ("MONITOR_", "RECEPTOR_", "ALERT_")  # other settings, such as B
 _PATHS = ("VAR_DIR", "LOGS_DIR", "RUNS_DIR", "TARGETS", "TARGETS_FALLBACK")
 _SERVERS = ("BROKER_URL", "STORE_URL")
 _CONTAINER_HOST = re.compile(r"\w+://(?:[^/]*@)?+([a-z][\w-]*|\w+\.docker\.internal)(?:[:/,?]|$)", re.IGNORECASE)
+_EDITOR_SUFFIXES = (".txt", ".rtf")  # Notepad and TextEdit add them, and Explorer and Finder hide them
+# As in `C:\temp`, `.\runs` or `tools\notify.py`. Other text may mean its escapes, as a certificate does with `\n`.
+_WINDOWS_PATH = re.compile(r"\b[a-z]:\\|(?<![\w.])\.{1,2}\\|\w\\[\w-]+\.(?:py|bat|cmd|exe|ps1)\b", re.IGNORECASE)
+_CONTROL_CHARACTER = re.compile(r"[\a\b\f\n\r\t\v]")
+_NETWORK_PATH = re.compile(r"""["']\\\\[\w.-]+\\""")  # `"\\server\share"`, whose first backslash escapes the second
 
 origins: dict[str, Path] = {}  # the file of each variable that this process took
 left_to_compose: dict[str, Path] = {}  # the same for the settings that it left out
@@ -45,8 +50,10 @@ def load(folder: Path = WORK_DIR, *, is_installed: bool = IS_INSTALLED) -> None:
     prefixes = _OWN_PREFIXES if is_installed else ("",)
     texts = {folder / name: _read_text(folder / name) for name in FILE_NAMES}
     for path, text in texts.items():
-        _check_syntax(text, path, _OWN_PREFIXES if is_installed else (*_OWN_PREFIXES, *_SERVERS, *_PATHS))
+        _check_syntax(text, path, _OWN_PREFIXES if is_installed else (*_OWN_PREFIXES, *_SERVERS, *_PATHS), prefixes)
     files = {path: _parse(text) for path, text in texts.items()}  # first, so that neither expands the other's variables
+    for path, variables in files.items():
+        _refuse_misnamed_copy(path, variables, prefixes)
     for path, variables in files.items():
         overridden = set(filter(_is_overridden, variables))
         for name, value in variables.items():
@@ -104,14 +111,51 @@ def _parse(text: str) -> dict[str, str]:
     return {name: value for name, value in variables.items() if value is not None and "=" not in name}
 
 
-def _check_syntax(text: str, path: Path, settings: tuple[str, ...]) -> None:
-    """Refuse a setting that would be skipped, as in `set MONITOR_TOKEN=…`. The message omits the line's secret."""
+def _check_syntax(text: str, path: Path, settings: tuple[str, ...], prefixes: tuple[str, ...]) -> None:
+    """Refuse a setting that would be skipped, as in `set MONITOR_TOKEN=…`, and a path that its quotes would alter.
+
+    The message omits the line's secret.
+    """
     for statement in parse_stream(io.StringIO(text)):
         source = statement.original.string
-        if statement.error and any(word.startswith(settings) for word in re.findall(r"\w+", source)):
-            line = statement.original.line + source.removesuffix(source.lstrip()).count("\n")
-            location = _("{path}, línea {line}", path=path, line=line)
-            raise ConfigurationError(f"{location}: {_('se espera NOMBRE=valor')}")
+        is_skipped_setting = statement.error and any(word.startswith(settings) for word in re.findall(r"\w+", source))
+        has_escaped_quote = is_skipped_setting and source.rstrip().endswith(('\\"', "\\'"))  # as in `"C:\runs\"`
+        is_taken = (statement.key or "").startswith(prefixes)
+        if has_escaped_quote or (is_taken and _is_altered_path(statement)):
+            problem = _("entre comillas, «\\» empieza un escape, y cambia la ruta. Quite las comillas, o escriba «/»")
+        elif is_skipped_setting:
+            problem = _("se espera NOMBRE=valor")
+        else:
+            continue
+        line = statement.original.line + source.removesuffix(source.lstrip()).count("\n")
+        location = _("{path}, línea {line}", path=path, line=line)
+        raise ConfigurationError(f"{location}: {problem}")
+
+
+def _is_altered_path(statement: Binding) -> bool:
+    r"""Return whether a backslash of a quoted path was read as an escape: `"C:\temp"` gets a tab."""
+    name = statement.key or ""
+    written = statement.original.string.partition("=")[2].strip()
+    if _NETWORK_PATH.match(written):
+        return True
+    is_path = name in _PATHS or name.endswith(("_FILE", "_DIR", "_PATH")) or bool(_WINDOWS_PATH.search(written))
+    control_characters = set(_CONTROL_CHARACTER.findall(statement.value or ""))
+    return is_path and not control_characters.issubset(written)
+
+
+def _refuse_misnamed_copy(path: Path, variables: Mapping[str, str], prefixes: tuple[str, ...]) -> None:
+    """Refuse a file such as `.env.txt`, unless `.env` gives the same values. Its token would protect nothing."""
+    for copy in (path.with_name(path.name + suffix) for suffix in _EDITOR_SUFFIXES):
+        meant = {name: value for name, value in read_variables(copy).items() if name.startswith(prefixes)}
+        if meant.items() <= variables.items():
+            continue
+        if path.is_file():
+            text = _("{copy} no se lee, y difiere de {name}. Pase sus líneas a {name}, y bórrelo")
+        elif copy.suffix == ".rtf":
+            text = _("{copy} no se lee. Guárdelo como texto sin formato, con el nombre {name}")
+        else:
+            text = _("{copy} no se lee, porque el editor le ha añadido «.txt». Cámbiele el nombre con: {command}")
+        raise ConfigurationError(text.format(copy=copy, name=path.name, command=rename_command(copy, path.name)))
 
 
 def _is_overridden(name: str) -> bool:

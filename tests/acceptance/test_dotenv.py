@@ -97,3 +97,15 @@ def test_a_temporary_suite_does_not_join_the_broker_of_the_file(project):
     done = project.run("python -m experimento faults run platform-kill --threads 2 --duration 10s")
     assert done.returncode in (Exit.MET, Exit.NOT_MET, Exit.INCONCLUSIVE), done
     assert not project.read("out/logs.txt")
+
+
+@pytest.mark.parametrize("command", ["python -m experimento up", "flask --app monitor.app routes"])
+def test_what_notepad_and_its_users_get_wrong_is_refused_until_it_is_mended(project, command):
+    (project.folder / ".env").rename(project.folder / ".env.txt")
+    project.append(".env.txt", r'RUNS_DIR="C:\temp\runs"')
+    misnamed = project.run(command)
+    assert misnamed.returncode
+    assert project.run(misnamed.stderr.partition("nombre con: ")[2].replace("\n", " ")).returncode == 0
+    quoted = project.run(command)
+    assert quoted.returncode
+    assert "Quite las comillas" in " ".join(quoted.stderr.split())

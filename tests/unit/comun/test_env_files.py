@@ -162,3 +162,58 @@ def test_flasks_search_is_undone_but_not_the_environment_or_its_env_file_option(
     env_files.load_for_role()
     names = ("SAME", "FOUND", "CHOSEN", "GROWN", "FLASK_DEBUG")
     assert [os.environ.get(name) for name in names] == ["1", None, "option", None, "1"]
+
+
+@pytest.mark.parametrize("name", [".env.txt", ".flaskenv.txt", ".env.rtf"])
+def test_a_file_with_an_editors_suffix_is_refused_without_its_secret(load, tmp_path, name):
+    (tmp_path / name).write_text(f"MONITOR_TOKEN={CANARY}\r\n", encoding="utf-8-sig")
+    with pytest.raises(ConfigurationError, match=f"{name} no se lee") as refusal:
+        load()
+    assert CANARY not in str(refusal.value)
+
+
+def test_a_copy_with_a_suffix_is_refused_only_if_it_says_something_else(load, tmp_path):
+    (tmp_path / ".env.txt").write_text("A=1\nB=2")
+    with pytest.raises(ConfigurationError, match=r"difiere de \.env\."):
+        load("A=1\nB=3")
+    assert load("A=1\nB=2\nC=3") == {"A": "1", "B": "2", "C": "3"}
+
+
+def test_an_installed_suite_ignores_the_mistakes_in_another_applications_files(load, tmp_path):
+    (tmp_path / ".env.txt").write_text("DATABASE_URL=sqlite://")
+    assert load(r'UPLOADS="C:\temp"', is_installed=True) == {}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        r'LOGS_DIR="C:\temp\runs"',
+        r'LOGS_DIR="out\results"',
+        r'LOGS_DIR="C:\Users\Ana\"',  # the last quote is escaped
+        r"LOGS_DIR='\\server\share'",  # it would lose a backslash
+        r'export MONITOR_TOKEN_FILE = "secrets\token" # mine',
+        r'ALERT_COMMAND="python tools\notify.py"',
+        r'UPLOADS="D:\archivos"',
+        r'UPLOADS=".\fotos"',
+    ],
+)
+def test_a_path_that_its_quotes_would_alter_is_refused(load, line):
+    with pytest.raises(ConfigurationError, match=r"línea 2: .* Quite las comillas"):
+        load(f"A=1\n{line}\n")
+
+
+@pytest.mark.parametrize(
+    ("written", "value"),
+    [
+        (r"C:\temp\my runs", r"C:\temp\my runs"),
+        (r"\\server\temp", r"\\server\temp"),
+        (r"'C:\temp\runs'", r"C:\temp\runs"),
+        (r'"C:\\temp\\runs"', r"C:\temp\runs"),
+        (r'"\\\\server\\temp"', r"\\server\temp"),
+        (r'"C:\Users\Ana"', r"C:\Users\Ana"),
+        (r'"-----BEGIN-----\nabc\n-----END-----"', "-----BEGIN-----\nabc\n-----END-----"),
+        (r'"Note:\nbye.\n"', "Note:\nbye.\n"),
+    ],
+)
+def test_other_backslashes_mean_what_they_did(load, written, value):
+    assert load(f"MINE={written}") == {"MINE": value}
