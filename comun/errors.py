@@ -88,6 +88,18 @@ class FilesUnavailable(SuiteError):
     retry_after = 1
 
 
+class FileUnwritable(FilesUnavailable):
+    """Raised when the log manager cannot write one of its files until someone acts. `why` is in Spanish."""
+
+    def __init__(self, path: object, why: str) -> None:
+        super().__init__(path, why)
+        self.path = str(path)
+        self.why = why
+
+    def __str__(self) -> str:
+        return f"no se puede escribir: {self.path}: {self.why}"
+
+
 @contextmanager
 def exit_if_misconfigured() -> Iterator[None]:
     """For a launcher: turn a ConfigurationError into an exit with a message in the session's language."""

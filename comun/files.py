@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple, TextIO, cast
 
 from comun.i18n.language import _
 from comun.inputs.text_reader import GIB, MIB, TooLarge, read_bounded, refuse_if_out_of_memory
-from comun.reasons import WORDS, reason
+from comun.reasons import DAMAGED, LOCKED, WORDS, reason
 
 if sys.platform != "win32":
     import fcntl
@@ -36,6 +36,14 @@ _GROUP = 0o020  # write permission bit
 LARGEST = 2**63 - 1
 _SHARING_TIMEOUT = 2.0  # seconds
 _LOCKED_BYTE = 2**30  # beyond any content, because Windows lets nobody else read a locked byte
+_SQLITE_ROOM = 64 * 1024  # bytes; a database in WAL mode needs half of that only to be opened
+_SQLITE_WORDS = {
+    "SQLITE_FULL": WORDS[errno.ENOSPC],
+    "SQLITE_READONLY": WORDS[errno.EACCES],
+    "SQLITE_CORRUPT": DAMAGED,
+    "SQLITE_NOTADB": DAMAGED,
+    "SQLITE_BUSY": LOCKED,
+}
 _SAFE_FLAGS = getattr(os, "O_NOFOLLOW", 0) | getattr(os, "O_NONBLOCK", 0)  # never follow a symlink or block on a FIFO
 
 
@@ -124,6 +132,31 @@ def sync_each_commit(db: sqlite3.Connection) -> None:
     """Make a connection's commits survive a power cut."""
     db.execute("PRAGMA synchronous = FULL")
     db.execute("PRAGMA fullfsync = ON")  # for macOS, as in `sync_file`
+
+
+def check_writable(directory: Path, size: int = 1) -> None:
+    """Raise OSError unless a new file of `size` bytes can be written, as on a full or read-only disk."""
+    import tempfile  # noqa: PLC0415 slow to import
+
+    with tempfile.TemporaryFile(dir=directory) as file:
+        file.write(os.urandom(size))  # a file system may store zeros in no space
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def explain_sqlite_error(exc: sqlite3.Error, directory: Path) -> str:
+    """Return the cause of an error of a database in `directory`.
+
+    SQLite reports a full disk as "disk I/O error" or "unable to open database file" too, so a test write decides.
+    """
+    name: str = getattr(exc, "sqlite_errorname", "")
+    if name.startswith(("SQLITE_IOERR", "SQLITE_CANTOPEN", "SQLITE_READONLY")):
+        try:
+            check_writable(directory, _SQLITE_ROOM)
+        except OSError as cause:
+            return reason(cause)
+    code = "_".join(name.split("_")[:2])  # without the extended code
+    return _(_SQLITE_WORDS[code]) if code in _SQLITE_WORDS else str(exc)
 
 
 def replace(path: Path, text: str, *, errors: str = "backslashreplace") -> None:

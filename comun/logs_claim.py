@@ -5,6 +5,7 @@ small SQLite file that names that address. SQLite's locks work on every system a
 """
 
 import logging
+import secrets
 import socket
 import sqlite3
 import time
@@ -44,7 +45,8 @@ def claim_directory(directory: Path, store_urls: Iterable[str]) -> sqlite3.Conne
         files.stat_regular(path)  # without opening it: closing any descriptor would release this process's locks
         db, holder_addresses = _open(path, own_addresses)
     except (OSError, sqlite3.Error) as exc:
-        log.warning("file=%s unusable=%s: a second suite would not be detected", path, exc)
+        why = files.explain_sqlite_error(exc, directory) if isinstance(exc, sqlite3.Error) else exc
+        log.warning("file=%s unusable=%s: a second suite would not be detected", path, why)
         return None
     if own_addresses.isdisjoint(holder_addresses):
         db.close()
@@ -58,6 +60,21 @@ def claim_directory(directory: Path, store_urls: Iterable[str]) -> sqlite3.Conne
         )
     _locks.append(db)
     return db
+
+
+def identify_directory(directory: Path, claim: sqlite3.Connection | None) -> str:
+    """Return a name for the claimed directory that survives a move or a new container, and that a copy lacks.
+
+    The token in the file tells two volumes apart, whose inode numbers may coincide. The inode tells a copy apart.
+    """
+    signature = files.read_signature(directory / CLAIM)
+    if claim is None or signature is None:
+        return f"{socket.gethostname()}:{directory}"
+    return f"{_read_token(claim)}:{signature.inode}"
+
+
+def _read_token(db: sqlite3.Connection) -> int:
+    return int(db.execute("PRAGMA user_version").fetchone()[0])
 
 
 def _open(path: Path, own_addresses: set[str], *, repair: bool = True) -> tuple[sqlite3.Connection, list[str]]:
@@ -78,6 +95,7 @@ def _lock(db: sqlite3.Connection, own_addresses: set[str]) -> list[str]:
         with suppress(sqlite3.OperationalError):  # locked
             db.execute("BEGIN EXCLUSIVE")
             db.execute("CREATE TABLE IF NOT EXISTS store (address TEXT)")
+            db.execute(f"PRAGMA user_version = {_read_token(db) or secrets.randbits(31)}")
             db.execute("DELETE FROM store")
             db.executemany("INSERT INTO store VALUES (?)", [(address,) for address in sorted(own_addresses)])
             db.execute("COMMIT")

@@ -25,6 +25,8 @@ WORDS = {
     errno.EROFS: N_("sistema de archivos de solo lectura"),
 }
 UNKNOWN_HOST = N_("nombre de equipo desconocido")
+DAMAGED = N_("el archivo está dañado")
+LOCKED = N_("otro programa lo tiene bloqueado")
 DURING_LOOKUP = "cancelled during a DNS lookup"  # a note on a CancelledError
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS

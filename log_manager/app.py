@@ -17,6 +17,7 @@ from comun.config.settings import Settings
 from comun.messages import Role
 from comun.messaging.bus import Bus
 from comun.store.outbox import Outbox
+from log_manager.file_watch import watch_files
 from log_manager.files import QUIET
 from log_manager.ledger import Ledger
 from log_manager.tasks import register
@@ -37,5 +38,6 @@ ledger = Ledger(
 )
 register(bus, ledger, outbox, Retention(ledger, settings.ledger_kept, bus.clock.now))
 claim_at_start(bus, settings.logs_dir.resolve(), settings.store)
+watch_files(bus, settings.logs_dir.resolve())
 show_tail(bus, settings.logs_dir.resolve())
 celery = bus.celery

@@ -3,6 +3,7 @@
 A file's generation increases whenever it is rotated, deleted or replaced.
 """
 
+import errno
 import logging
 import sqlite3
 import threading
@@ -18,7 +19,7 @@ from typing import NamedTuple
 from comun import files as own
 from comun.causes import UNRECORDED, unpack
 from comun.checks import Check
-from comun.errors import FilesUnavailable
+from comun.errors import FilesUnavailable, FileUnwritable
 from comun.i18n.language import _, use_session_language
 from comun.ids import from_bytes, new_id, to_bytes
 from comun.ledger_format import (
@@ -38,7 +39,7 @@ from comun.ledger_format import (
     has_rotated,
 )
 from comun.messages import Hop, Status
-from comun.reasons import describe_error
+from comun.reasons import describe_error, reason
 from log_manager.files import AppendedFile
 from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
@@ -282,9 +283,13 @@ class Ledger:
                     if db.in_transaction:
                         db.execute("ROLLBACK")
             except OSError as exc:
-                raise FilesUnavailable(f"no se puede escribir: {describe_error(exc)}") from exc
+                if exc.errno == errno.EAGAIN:  # an editor is saving the file
+                    raise FilesUnavailable(f"no se puede escribir: {describe_error(exc)}") from exc
+                raise FileUnwritable(exc.filename2 or exc.filename or self._directory, reason(exc)) from exc
             except sqlite3.Error as exc:
-                raise FilesUnavailable(f"no se puede escribir: {exc}") from exc
+                why = own.explain_sqlite_error(exc, self._directory)
+                self.close()  # a connection stays read-only once it is, and Windows renames no open file
+                raise FileUnwritable(self._path, why) from exc
 
     def _begin(self, db: sqlite3.Connection) -> dict[str, Committed]:
         """Take the write lock and restore both files to their committed length.

@@ -1,5 +1,6 @@
-"""What the log manager does besides writing: claim its folder, prune the ledger, and show the panel its last lines."""
+"""What the log manager does besides writing: claim its folder and store, prune the ledger, show its last lines."""
 
+import logging
 import math
 import os
 import time
@@ -11,16 +12,22 @@ from typing import Any
 
 import redis
 from celery import signals
+from celery.worker import state as worker_state
 
 from comun import files, logs_claim, store
-from comun.errors import SuiteError
+from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
+from comun.i18n.language import use_session_language
 from comun.ledger_format import LOGS
+from comun.messages import Role
 from comun.messaging.bus import Bus
+from comun.messaging.celery_app import BAD_CONFIGURATION
 from comun.store import entries
-from comun.store.retry import start_periodic
+from comun.store.ledger_lease import RENEWAL_PERIOD, LedgerLease
+from comun.store.retry import Loop, start_periodic
 from comun.text import clean
 from log_manager.ledger import LOOKED_AT, Ledger
 
+log = logging.getLogger(__name__)
 PAUSE = 1.0  # seconds between retention steps, unless there is a backlog
 TAIL_LINES = 20
 _TAIL_BYTES = 64 * 1024
@@ -71,13 +78,44 @@ def publish_tail(client: redis.Redis, path: Path) -> None:
 
 
 def claim_at_start(bus: Bus, directory: Path, store_url: str) -> None:
-    """Make the worker exit at startup if another suite writes to `directory`. Importing the app claims nothing."""
+    """Make the worker exit at startup if another suite writes to `directory`, or another ledger has this store.
+
+    Importing the app claims nothing.
+    """
 
     def claim(sender: Any, **_named: Any) -> None:
         if sender.app is bus.celery:
             try:
-                logs_claim.claim_directory(directory, [store_url])
+                lock = logs_claim.claim_directory(directory, [store_url])
             except logs_claim.LogsInUse as exc:  # Celery would log any Exception and go on
                 raise SystemExit(str(exc)) from None
+            lease = LedgerLease(bus.store, logs_claim.identify_directory(directory, lock), directory)
+            bus.celery.start_checks.append(partial(_hold_lease, bus, lease))
 
     signals.worker_init.connect(claim, weak=False)
+
+
+def _hold_lease(bus: Bus, lease: LedgerLease) -> None:
+    """Take the lease, and keep it until this worker stops. Raises ConfigurationError or StoreUnavailable."""
+    if Role.LOGS.id not in bus.celery.amqp.queues.consume_from:  # it only runs a user's tasks
+        return
+    with use_session_language():
+        lease.take()
+
+    def renew() -> None:
+        try:
+            with use_session_language():
+                lease.take()
+        except ConfigurationError as exc:  # another took it while this one was cut off from the store
+            log.critical("%s", exc)
+            renewals.stop()
+            worker_state.should_stop = BAD_CONFIGURATION
+
+    def release(**_named: Any) -> None:
+        renewals.stop()
+        with suppress(StoreUnavailable):
+            lease.release()
+
+    renewals = Loop("ledger-lease", renew, lambda: RENEWAL_PERIOD)
+    renewals.start()
+    signals.worker_shutdown.connect(release, weak=False)

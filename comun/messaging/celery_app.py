@@ -5,6 +5,7 @@ import os
 import re
 import sys
 import threading
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -81,6 +82,8 @@ class SuiteConsumer(Consumer):
             try:
                 with use_session_language():
                     retry_with_backoff(lambda: store_requirements.check(self.app.settings))
+                for check in self.app.start_checks:
+                    retry_with_backoff(check)
             except ConfigurationError as exc:
                 with use_session_language():
                     log.critical(_("Configuración: {why}", why=exc))
@@ -166,6 +169,8 @@ class SuiteCelery(Celery):
         if settings.log_format == "json":
             _set_worker_formatter(JsonLines(name))
         self.settings = settings
+        # A worker calls these before its first message. It waits while one fails, and ends at a ConfigurationError.
+        self.start_checks: list[Callable[[], object]] = []
         self.store = store.connect(settings.store)
         self.queues = queues.connect(settings.broker_url, self.store)
 

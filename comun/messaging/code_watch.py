@@ -1,4 +1,4 @@
-"""Watch a role's code for exceptions, wrong results and endless loops, and store where they are."""
+"""Watch a role's code for exceptions, wrong results, endless loops and endless retries, and store where they are."""
 
 import inspect
 import os
@@ -21,19 +21,21 @@ import redis
 from celery.exceptions import TaskPredicate
 
 from celery_accounting import error_text
-from comun.errors import MalformedMessage, StoreUnavailable, SuiteError, TaskMistake, WrongResult
+from comun.errors import FileUnwritable, MalformedMessage, StoreUnavailable, SuiteError, TaskMistake, WrongResult
 from comun.installation import ROOT
 from comun.messages import Role
 from comun.messaging.missing_module import find_import_cure
 from comun.secrets import mask
 from comun.store import role_errors
-from comun.store.retry import Loop
+from comun.store.outbox import Outbox
+from comun.store.retry import Loop, find_endless_error
 from comun.store.role_errors import STUCK_SECONDS, ErrorKind, RoleError
 
 Stack = list[FrameType]  # the outermost frame first
 
 _TICK = 1.0  # seconds between two samples of the stacks
 _STUCK_LIFETIME = 15  # seconds; time for a killed worker's replacement to get stuck too
+_WAIT_SECONDS = 3.0  # after which a retry is reported; one that only waited for the store has succeeded by then
 _RECOVERY = 60  # seconds for which an error stays after a success, so that an intermittent one does not flicker
 _MAX_TEXT = 2_000  # characters of an exception
 _PACKAGES = {"comun", "observatorio", *(role.module.partition(".")[0] for role in Role)}
@@ -71,6 +73,9 @@ class CodeWatch:
         self._written_error: tuple[RoleError, int] | None = None
         self._has_polled = False
         self._is_stuck = False
+        self._retrying_since: float | None = None  # monotonic seconds; only time with a working store counts
+        self._is_waiting = False
+        self.find_file_error: Callable[[], FileUnwritable | None] = lambda: None  # asked at each poll
 
     def start(self) -> Loop:
         """Start this process's thread, unless it runs already."""
@@ -149,6 +154,32 @@ class CodeWatch:
         if time.monotonic() - self._sampled_at >= self._tick:
             self._sampled_at = time.monotonic()
             self._report_stuck_call()
+            with suppress(StoreUnavailable):  # other threads report that
+                self.report_wait(self.find_file_error() or self._find_lasting_error())
+
+    def report_wait(self, cause: SuiteError | None) -> None:
+        """Store what the role waits for, or remove that once it is None. Raises StoreUnavailable."""
+        if cause is None:
+            if self._is_waiting:
+                role_errors.remove_error(self._client, self._role)
+                self._is_waiting = False
+            return
+        error = RoleError(self._role.id, ErrorKind.WAITING, mask(str(cause)), [], time.time(), self._loaded)
+        if isinstance(cause, FileUnwritable):
+            error = error._replace(kind=ErrorKind.UNWRITABLE, detail=cause.why, places=[cause.path])
+        role_errors.write_error(self._client, error, _STUCK_LIFETIME)
+        self._is_waiting = True
+
+    def _find_lasting_error(self) -> SuiteError | None:
+        """Return an error that is being retried although the store works. Raises StoreUnavailable."""
+        error = find_endless_error()
+        retrying_since = self._retrying_since or time.monotonic()
+        self._retrying_since = None
+        if error is None or isinstance(error, FileUnwritable):
+            return error
+        Outbox(self._client).check()
+        self._retrying_since = retrying_since
+        return error if time.monotonic() - retrying_since >= _WAIT_SECONDS * self._tick else None
 
     def _forget_earlier_error(self) -> None:
         """A new process may have new code. But `up` also restarts a stuck worker whose files nobody has edited."""

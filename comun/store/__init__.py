@@ -30,6 +30,7 @@ UNACKED_INDEX = "suite:unacked-index"  # sorted set: delivery tag → second of 
 DEAD_LETTERS = "suite:dead-letters"  # list of JSON, newest first
 WORKERS = "suite:workers"  # hash: role@host:pid → JSON heartbeat
 LEADER = "suite:leader"  # string with expiry: the process that resends
+LEDGER_LEASE = "suite:ledger-lease"  # string with expiry, JSON: the log manager whose ledger is the suite's
 RESULTS = "suite:results:"  # + second: hash: id → status and trail
 RESULTS_COUNT = "suite:results-count"  # string: results kept in all buckets
 RESULTS_INDEX = "suite:results-index"  # sorted set: second → second, the result buckets that exist

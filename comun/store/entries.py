@@ -31,6 +31,7 @@ KINDS = {
     store.DEAD_LETTERS: "list",
     store.WORKERS: "hash",
     store.LEADER: "string",
+    store.LEDGER_LEASE: "string",
     store.RESULTS_COUNT: "string",
     store.RESULTS_INDEX: "zset",
     store.TOTALS: "hash",

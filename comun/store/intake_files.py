@@ -6,9 +6,9 @@ that check has ended. A group is deleted only when all its markers say so. If th
 unfinished id from the outbox, the group is written again.
 
 Each folder also has a note of every other API's folder, so that `verify` knows of them after the store has forgotten.
+And it notes the address of each store, so that a suite with another one can say where those checks wait.
 """
 
-import errno
 import hashlib
 import itertools
 import json
@@ -31,12 +31,14 @@ from comun.checks import Check, make_requested
 from comun.config.addresses import normalize_store_address
 from comun.config.settings import Settings
 from comun.errors import FilesUnavailable, MalformedMessage, SuiteError
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_
 from comun.ids import parse_id
-from comun.reasons import WORDS, reason
+from comun.reasons import reason
+from comun.secrets import mask_url
 from comun.store import Command, heartbeat
 from comun.store.outbox import GroupState, Outbox
 from comun.store.retry import start_periodic
+from comun.text import clean
 
 log = logging.getLogger(__name__)
 FOLDER = "intake"  # in VAR_DIR
@@ -45,6 +47,7 @@ SWEEP_PERIOD = 0.5  # seconds
 _EXIT_WAIT = 2.0  # seconds that an exiting API waits for its checks to end
 _SELECT_GROUPS = "SELECT number, ids FROM groups ORDER BY number"
 _FILE_ERRORS = (OSError, sqlite3.Error, formats.NewerFormat)
+_NOT_SAVED = N_("no se puede guardar la consulta en VAR_DIR: {why}")  # clients get it, so it has no path
 Group = str  # the ids that were accepted in one write, separated by spaces
 
 
@@ -57,6 +60,15 @@ class ApiFolder(NamedTuple):
 
     def is_at(self, var_dir: Path) -> bool:
         return os.path.exists(var_dir / FOLDER / f"{self.token}.id")  # noqa: PTH110 - this never raises
+
+
+class OtherStore(NamedTuple):
+    """The checks that were accepted in a VAR_DIR while its suite used another store."""
+
+    ids: list[str]
+    files: Path  # a pattern that matches their intake files
+    setting: str  # BROKER_URL or STORE_URL; empty if unknown
+    url: str  # that setting's value, with its login masked
 
 
 class IntakeFile:
@@ -163,6 +175,8 @@ class IntakeFiles:
         """`count_accepted` returns the commands that count checks: a store that lost them has lost their count too."""
         self._folder = settings.var_dir.absolute() / FOLDER
         self._prefix = _identify_store(settings.var_dir, settings.store)
+        self._store_setting = "BROKER_URL" if settings.store == settings.broker_url else "STORE_URL"
+        self._masked_store = mask_url(settings.store)
         self._grace = int(settings.resend_grace * 1e6)
         self._client = client
         self._outbox = Outbox(client, settings.store_replicas)
@@ -215,7 +229,7 @@ class IntakeFiles:
         """
         with suppress(FilesUnavailable):  # the heartbeat reports it; this notices a recovery without a request
             self.check()
-        with self._sweeping, _translate_errors():
+        with self._sweeping, _translate_errors(self._folder):
             own = self._own
             if own:
                 self._sweep_file(own)
@@ -239,12 +253,11 @@ class IntakeFiles:
     @contextmanager
     def _report_failure(self) -> Iterator[None]:
         """Put the outcome of a write in the heartbeat. Raises FilesUnavailable."""
-        with _translate_errors():
-            try:
-                yield
-            except _FILE_ERRORS as exc:
-                self.beat_fields["disk_failure"] = _describe_cause(exc)
-                raise
+        try:
+            yield
+        except _FILE_ERRORS as exc:
+            self.beat_fields["disk_failure"] = why = _describe_cause(exc, self._folder)
+            raise FilesUnavailable(_NOT_SAVED.format(why=why)) from exc
         self.beat_fields["disk_failure"] = ""
 
     def _sweep_file(self, file: IntakeFile) -> None:
@@ -298,6 +311,8 @@ class IntakeFiles:
             while self._own is None:
                 files.make_synced_directory(self._folder)
                 self.beat_fields["folder_token"] = _identify_folder(self._folder)
+                address = {"setting": self._store_setting, "url": self._masked_store}
+                files.replace(self._folder / f"{self._prefix}.address", json.dumps(address))
                 self._own = IntakeFile.claim(self._folder / f"{self._prefix}-{next(numbers)}.lock")
             return self._own
 
@@ -307,12 +322,29 @@ def read_saved_ids(var_dir: Path, store_url: str) -> list[str] | None:
 
     Raises FilesUnavailable or NewerFormat.
     """
-    lock_paths = list((var_dir / FOLDER).glob(f"{_identify_store(var_dir, store_url)}-*.lock"))
-    if not lock_paths:
+    prefix = _identify_store(var_dir, store_url)
+    if not any((var_dir / FOLDER).glob(f"{prefix}-*.lock")):
         return None
+    return _read_ids(var_dir / FOLDER, prefix)
+
+
+def list_other_stores(var_dir: Path, store_url: str) -> list[OtherStore]:
+    """Return the saved checks of every store but this one. Changes nothing. Raises as `read_saved_ids` does."""
+    folder = var_dir.absolute() / FOLDER
+    prefixes = {path.name.partition("-")[0] for path in folder.glob("*-*.sqlite3")}
+    stores = []
+    for prefix in sorted(prefixes - {_identify_store(var_dir, store_url)}):
+        setting = url = ""
+        with suppress(OSError, ValueError, LookupError, TypeError):
+            address = files.read_json(folder / f"{prefix}.address")
+            setting, url = clean(address["setting"]), clean(address["url"])
+        stores.append(OtherStore(_read_ids(folder, prefix), folder / f"{prefix}-*", setting, url))
+    return stores
+
+
+def _read_ids(folder: Path, prefix: str) -> list[str]:
     ids = []
-    for lock_path in lock_paths:
-        path = lock_path.with_suffix(".sqlite3").resolve()
+    for path in folder.resolve().glob(f"{prefix}-*.sqlite3"):
         try:
             with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as db:
                 if _read_version(db, path):  # or else it is being created
@@ -321,7 +353,7 @@ def read_saved_ids(var_dir: Path, store_url: str) -> list[str] | None:
                     ]
         except sqlite3.Error as exc:
             if path.exists():  # an empty one is deleted
-                raise FilesUnavailable(f"{path}: {exc}") from exc
+                raise FilesUnavailable(f"{path}: {files.explain_sqlite_error(exc, path.parent)}") from exc
     return ids
 
 
@@ -396,17 +428,14 @@ def _parse_group(group: Group) -> list[str]:
 
 
 @contextmanager
-def _translate_errors() -> Iterator[None]:
-    """Raise FilesUnavailable with the cause. It is sent to clients, so it is in Spanish and has no path."""
-    message = N_("no se puede guardar la consulta en VAR_DIR: {why}")
+def _translate_errors(folder: Path) -> Iterator[None]:
     try:
         yield
     except _FILE_ERRORS as exc:
-        raise FilesUnavailable(message.format(why=_describe_cause(exc))) from exc
+        raise FilesUnavailable(_NOT_SAVED.format(why=_describe_cause(exc, folder))) from exc
 
 
-def _describe_cause(exc: Exception) -> str:
+def _describe_cause(exc: Exception, folder: Path) -> str:
     if isinstance(exc, OSError):
         return reason(exc)
-    is_full = getattr(exc, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL
-    return _(WORDS[errno.ENOSPC]) if is_full else str(exc)
+    return files.explain_sqlite_error(exc, folder) if isinstance(exc, sqlite3.Error) else str(exc)

@@ -19,6 +19,7 @@ FAILURE_THRESHOLD = 3  # consecutive failures after which `list_failing_loops` r
 
 retries: Counter[str] = Counter()  # error class → number of retries in this process
 _failing_loops: dict[str, str] = {}  # loop name → class of its recurring error
+_endless_errors: dict[int, SuiteError] = {}  # thread → the last error of its retry without a deadline
 _logged: set[str] = set()  # errors that `retry_with_backoff` has logged and is still retrying
 
 
@@ -130,8 +131,8 @@ def retry_with_backoff[T](action: Callable[[], T], *, until: float = math.inf, l
     Each distinct error is logged once across all threads, and so is the recovery.
 
     The current message stays unacknowledged meanwhile, so killing the worker loses nothing. Each attempt counts as
-    progress in the heartbeat, so a waiting worker does not look hung. A worker that is shutting down exits instead of
-    retrying.
+    progress in the heartbeat, because a restart would not help. `CodeWatch` reports the wait instead. A worker that is
+    shutting down exits instead of retrying.
     """
     pause = 0.05
     logged_here = set[str]()
@@ -151,11 +152,20 @@ def retry_with_backoff[T](action: Callable[[], T], *, until: float = math.inf, l
                     _logged.add(str(exc))
                     log.warning("Se reintenta hasta que se pueda: %s", exc)
                 retries[type(exc).__name__] += 1
+                if until == math.inf:
+                    _endless_errors[threading.get_ident()] = exc
             _exit_on_shutdown()
             time.sleep(pause)
             pause = min(pause * 2, longest)
     finally:
         _logged.difference_update(logged_here)
+        if _endless_errors:
+            _endless_errors.pop(threading.get_ident(), None)
+
+
+def find_endless_error() -> SuiteError | None:
+    """Return an error that some thread of this process is retrying without a deadline."""
+    return next(iter(_endless_errors.copy().values()), None)
 
 
 def _exit_on_shutdown() -> None:

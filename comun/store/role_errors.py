@@ -1,15 +1,20 @@
-"""The latest error in each role's own code, and its cure. `status`, the panel, `up` and the verdict share both."""
+"""The latest error of each role, and its cure. `status`, the panel, `up` and the verdict share both."""
 
+import errno
 import json
+import sys
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
+from pathlib import Path
 from typing import Any, NamedTuple
 
 import redis
 
 from comun import store
 from comun.i18n.language import N_, _
+from comun.installation import rename_command, shell_join
 from comun.messages import Role
+from comun.reasons import DAMAGED, LOCKED, WORDS
 from comun.store import entries
 from comun.store.service_states import ServiceReport
 from comun.text import clean
@@ -24,7 +29,7 @@ _MAX_DETAIL = 300  # characters
 
 
 class ErrorKind(StrEnum):
-    """What a role's code did."""
+    """What a role's code did, or what the role waits for."""
 
     RAISED = "raised"  # an exception; a worker keeps the message as a dead letter
     WRONG_RESULT = "wrong_result"  # a function returned the wrong type; the message is a dead letter too
@@ -36,7 +41,11 @@ class ErrorKind(StrEnum):
     NOT_REGISTERED = "not_registered"  # its launcher does not register its tasks
     REGISTERED_TWICE = "registered_twice"  # Celery keeps only one task of a name
     SERIAL = "serial"  # checks wait for a slow function that answers one at a time
+    UNWRITABLE = "unwritable"  # the log manager cannot write the file in `places`
+    WAITING = "waiting"  # it retries something else without end, such as a timestamp from a wrong clock
 
+
+WAITS = (ErrorKind.UNWRITABLE, ErrorKind.WAITING)  # the role goes on by itself once the cause is gone
 
 _WRONG_TYPE = N_("{role} falla porque la función de {place} devuelve un tipo incorrecto: {detail}")
 _TEXTS = {
@@ -53,6 +62,8 @@ _TEXTS = {
         "Si admite varios hilos, añada concurrency=64 a register()."
     ),
     ErrorKind.START: N_("{role} no arranca por un error en {place}: {detail}"),
+    ErrorKind.UNWRITABLE: N_("{role} no puede escribir en {place} ({detail}). Las consultas esperan, y no se pierden."),
+    ErrorKind.WAITING: N_("{role} no avanza, y lo seguirá intentando ({detail})."),
 }
 _TEXTS_WITHOUT_SERVICE = {  # the errors that a call to a missing service can cause
     ErrorKind.RAISED: N_("{role} falla en {place}, quizá solo porque le faltó un servicio: {detail}"),
@@ -100,8 +111,9 @@ class RoleError(NamedTuple):
         place, *callers = self.places or ["?"]
         if callers:
             place = _("{place} (llamado desde {caller})", place=place, caller=callers[0])
+        detail = _(self.detail) if self.kind is ErrorKind.UNWRITABLE else self.detail  # a text of `comun.reasons`
         texts = _TEXTS_WITHOUT_SERVICE if self.may_be_due_to(services) else _TEXTS
-        return _(texts[self.kind], role=_(_ROLES[self.role].title), place=place, detail=self.detail)
+        return _(texts[self.kind], role=_(_ROLES[self.role].title), place=place, detail=detail)
 
     def may_be_due_to(self, services: Sequence[ServiceReport]) -> bool:
         """Return whether one of these services may be the cause. The suite does not know which code calls them."""
@@ -143,6 +155,9 @@ def describe_errors(
         if error.may_be_due_to(services):
             messages.append(error.describe(services))
             continue
+        if error.kind in WAITS:  # they need no restart, and only a file has a path
+            messages += [error.describe(), *(_describe_file_cure(Path(path), error.detail) for path in error.places)]
+            continue
         messages += [error.describe(), *_describe_cure(error, is_supervised=error.role in supervised)]
         may_stop_api = error.role == Role.MONITOR.id and error.kind in (ErrorKind.START, ErrorKind.STUCK)
         if may_stop_api and Role.API.id in supervised:
@@ -173,6 +188,28 @@ def _describe_cure(error: RoleError, *, is_supervised: bool) -> list[str]:
     if is_supervised:
         return [_("Corrija el código y reinicie el proceso con: python -m experimento restart {name}", name=error.role)]
     return [_("Corrija el código y reinicie ese proceso en su terminal.")]
+
+
+def _describe_file_cure(path: Path, why: str) -> str:
+    if why == DAMAGED and path.name:
+        return _(
+            "Los dos archivos de texto conservan sus líneas, aunque verify dejará de comparar las anteriores. "
+            "Para que el log manager empiece otro libro de registro, aparte este: {command}",
+            command=rename_command(path, f"{path.name}.damaged"),
+        )
+    if why == WORDS[errno.ENOSPC]:
+        return _("Libere espacio en ese disco, y el log manager seguirá solo.")
+    if why == LOCKED:
+        return _("Cierre ese programa, y el log manager seguirá solo.")
+    if why != WORDS[errno.EACCES]:
+        return _("Corrija eso, y el log manager seguirá solo.")
+    if sys.platform == "win32":
+        text = _("Cierre el programa que lo tenga abierto, como Excel. Si es de solo lectura, escriba: {command}")
+        return text.format(command=shell_join("attrib", "-r", str(path)))
+    return _(
+        "Si es de otro usuario, devuélvaselo al de la suite con chown. Si es de solo lectura, escriba: {command}",
+        command=shell_join("chmod", "u+rw", str(path)),
+    )
 
 
 def write_error(client: redis.Redis, error: RoleError, lifetime: int = LIFETIME) -> None:

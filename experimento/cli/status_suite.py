@@ -21,7 +21,7 @@ from experimento.supervision import external_workers, rollback, storage, target_
 from experimento.supervision.console.table import build_process_table, mark_held
 from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
-from experimento.supervision.running import Process, Running, find, make_not_running_error
+from experimento.supervision.running import Process, Running, find, make_not_running_error, refuse_deleted_files
 from experimento.system.suite_address import is_closed_local_port
 from observatorio.watch.alerts.health import read_failures
 from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
@@ -30,6 +30,8 @@ from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
 def print_status(*, check: bool) -> Exit:
     settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = find(settings)
+    if suite.pid is None:
+        refuse_deleted_files(settings.var_dir)
     processes = suite.processes | external_workers.list_external_processes(suite)
     api_problems = _ask_unseen_api(suite, settings, is_expected=bool(processes))
     if suite.pid is None and not processes:

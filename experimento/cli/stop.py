@@ -26,11 +26,13 @@ def command(wait: float) -> Exit:
     from experimento.supervision.last_run import describe_restart
     from experimento.supervision.paused import is_paused
     from experimento.supervision.restart import send_signal
-    from experimento.supervision.running import is_alive, read_supervised
+    from experimento.supervision.running import Running, find_supervisor_without_files, is_alive, read_supervised
 
     settings = Settings.load(checks_edits=False)  # the suite may still run the earlier code
     suite = read_supervised(settings.var_dir)
-    if suite is None or suite.pid is None:
+    if suite is None:
+        suite = Running("", "", settings.logs_dir, pid=find_supervisor_without_files(settings.var_dir))
+    if suite.pid is None:
         echo(_("No hay ninguna suite en marcha con VAR_DIR={var_dir}.", var_dir=settings.var_dir))
         return Exit.MET
     send_signal(suite.pid, signal.SIGTERM)

@@ -22,14 +22,17 @@ from comun.installation import WORK_DIR
 from comun.messages import Role
 from comun.messaging import queues
 from comun.store import requirements as store_requirements
+from comun.store import role_errors
+from comun.store.ledger_lease import LedgerLease
 from experimento.bootstrap import is_venv_moved
 from experimento.cli import localized
 from experimento.cli.unread_settings import describe_env_files, describe_misspelt_settings
 from experimento.exits import Exit
 from experimento.output.terminal import echo, shorten_path
+from experimento.reconciliation.stranded_checks import find_stranded_checks
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, target_checks
-from experimento.supervision.foreground import build_welcome, supervise
+from experimento.supervision.foreground import describe_addresses, describe_ready, supervise
 from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
@@ -219,16 +222,20 @@ def _point_at_broker(settings: Settings, broker: embedded.Broker) -> Settings:
 
 
 def _check_store(options: UpOptions, settings: Settings, broker: embedded.Broker | None) -> None:
-    """Refuse a folder of logs that a suite with another store is using, and a user's Redis that cannot serve."""
+    """Refuse a folder of logs or a Redis that another suite is using, and a user's Redis that cannot serve."""
+    lock = None
     embedded_store = broker if broker and settings.store == broker.url else None
     if Role.LOGS in options.roles:
         store_urls = [settings.store]
         if embedded_store and embedded_store.port:  # a worker that was started by hand knows it by its port
             store_urls.append(embedded_store.tcp_url)
-        logs_claim.claim_directory(settings.logs_dir, store_urls)
+        lock = logs_claim.claim_directory(settings.logs_dir, store_urls)
     if embedded_store is None:
         with suppress(StoreUnavailable):  # the store may come up later; each worker repeats the check on connecting
             store_requirements.check(settings)
+            if Role.LOGS in options.roles:
+                ledger = logs_claim.identify_directory(settings.logs_dir, lock)
+                LedgerLease(store.connect(settings.store), ledger, settings.logs_dir).take()
 
 
 def _finish_start(
@@ -244,11 +251,13 @@ def _finish_start(
         lines.append(_describe_targets(len(keeper.targets), settings))
         if Role.MONITOR in options.roles and not alert_channels:
             lines.append(_("Aviso: no se enviará ninguna alerta. Defina ALERT_URLS, ALERT_WEBHOOK o ALERT_COMMAND."))
+    lines.append(_describe_start(options, settings, seconds))
     if Role.API in options.roles:
-        lines.append(build_welcome(settings, seconds))
-    else:
-        lines.append(_describe_ready(options.parts, seconds))
+        lines.append(describe_addresses(settings))
     # These come last, where they are seen.
+    with suppress(SuiteError):  # `verify` names a file that cannot be read
+        stranded = find_stranded_checks(settings.var_dir, settings.logs_dir, settings.store)
+        lines += [checks.describe() for checks in stranded]
     lines += describe_env_files()
     lines += describe_misspelt_settings(get_user_environment())
     if is_venv_moved():
@@ -261,9 +270,15 @@ def _describe_targets(number: int, settings: Settings) -> str:
     return ngettext("Se vigila {n} destino de {file}.", "Se vigilan {n} destinos de {file}.", number, **values)
 
 
-def _describe_ready(parts: Sequence[str], seconds: float) -> str:
-    """Return the ready message for a partial suite without the API."""
-    values = {"parts": ", ".join(parts), "seconds": decimal(seconds, 1)}
+def _describe_start(options: UpOptions, settings: Settings, seconds: float) -> str:
+    """Return the ready message, unless the log manager cannot write. The supervisor names the file and the cure."""
+    with suppress(StoreUnavailable):
+        errors = role_errors.read_errors(store.connect(settings.store))
+        if Role.LOGS in options.roles and any(error.kind is role_errors.ErrorKind.UNWRITABLE for error in errors):
+            return _("La suite ha arrancado, pero el log manager no puede escribir. Ctrl-C la detiene en orden.")
+    if Role.API in options.roles:
+        return describe_ready(seconds)
+    values = {"parts": ", ".join(options.parts), "seconds": decimal(seconds, 1)}
     return _("Listo en {seconds} s: {parts}. Ctrl-C lo detiene en orden.", **values)
 
 

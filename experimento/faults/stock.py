@@ -27,7 +27,7 @@ from comun.installation import python_command
 from comun.messages import QUEUES
 from experimento.exits import Exit
 from experimento.supervision import broker as embedded
-from experimento.supervision.foreground import build_welcome, supervise
+from experimento.supervision.foreground import describe_addresses, describe_ready, supervise
 from experimento.supervision.plan import API, WORKERS, ChildSpec, build_broker_spec
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
@@ -102,9 +102,11 @@ def main(*, late: bool) -> Exit:
     flask = ("flask", "--app", f"{_MODULE}:create_app", "run", "--port", str(settings.monitor_port))
     environment = settings.build_role_environment() | env_files.SKIP_FILES
     specs.append(ChildSpec("api", python_command(*flask), API, probes.api_is_ready, environment=environment))
-    return supervise(
-        specs, settings, probes, lock=lock, welcome=lambda took: build_welcome(settings, took), verbose=True
-    )
+
+    def welcome(seconds: float) -> str:
+        return f"{describe_ready(seconds)}\n{describe_addresses(settings)}"
+
+    return supervise(specs, settings, probes, lock=lock, welcome=welcome, verbose=True)
 
 
 def _make_worker_spec(queue: str, kind: str, app: Celery) -> ChildSpec:

@@ -19,6 +19,7 @@ from experimento.reconciliation.findings import ReconciliationReport
 from experimento.reconciliation.id_columns import IdColumns
 from experimento.reconciliation.ledger_files import take_snapshot
 from experimento.reconciliation.reconcile import reconcile
+from experimento.reconciliation.stranded_checks import find_stranded_checks
 from experimento.runs import trails
 from experimento.supervision.running import Running
 
@@ -40,6 +41,7 @@ def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
         return [check_id for var_dir in var_dirs for check_id in read_saved_ids(var_dir, suite.store) or ()]
 
     saved_ids = read_saved()  # first, because a check goes from there to the outbox, and on to the ledger
+    stranded = find_stranded_checks(settings.var_dir, suite.logs_dir, suite.store)
     evidence = _take_evidence(suite.logs_dir, read_outbox)
 
     saved = IdColumns.from_texts(check_id for check_id in saved_ids if check_id > evidence.cut.up_to)
@@ -48,6 +50,10 @@ def reconcile_all(suite: Running, settings: Settings) -> ReconciliationReport:
     notes = list(evidence.notes)
     if len(missing):
         notes.append(_("La API guarda en VAR_DIR consultas que el broker ha perdido. Arránquela, y las reenviará."))
+    for checks in stranded:
+        stranded_ids = IdColumns.from_texts(checks.ids)
+        missing = missing.joined(stranded_ids.subset(~evidence.rows.ids.holds(stranded_ids)))
+        notes.append(checks.describe())
     if read_saved_ids(settings.var_dir, suite.store) is None:
         text = _(
             "No se ve en VAR_DIR={var_dir} el archivo de consultas aceptadas de cada API, así que no se sabe si falta "

@@ -69,7 +69,8 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
     except OSError as exc:
         raise LedgerUnreadable(_("No se puede leer {what}.", what=describe_error(exc))) from exc
     except (sqlite3.Error, TypeError, ValueError) as exc:  # the last two: unexpected column types
-        raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=exc)) from exc
+        why = files.explain_sqlite_error(exc, path.parent) if isinstance(exc, sqlite3.Error) else exc
+        raise LedgerUnreadable(_("{path}: no se puede leer el libro de registro ({why})", path=path, why=why)) from exc
 
 
 @contextmanager

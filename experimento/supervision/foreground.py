@@ -159,19 +159,22 @@ def _build_footer(settings: Settings, logs: Path, *, has_panel: bool) -> dict[st
     }
 
 
-def build_welcome(settings: Settings, seconds: float) -> str:
-    """Return the message shown once all processes are ready: URLs, files and the next command to try."""
+def describe_ready(seconds: float) -> str:
+    """Return the message shown once all processes are ready, which took `seconds`."""
+    return _("Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.", seconds=decimal(seconds, 1))
+
+
+def describe_addresses(settings: Settings) -> str:
+    """Return what follows the ready message: URLs, files and the next command to try."""
     url = build_monitor_url(settings)
     logs = settings.logs_dir
     return _(
-        "Todo listo en {seconds} s. Ctrl-C detiene la suite en orden.\n"
         "  Panel      {url}/\n"
         "  Consulta   {url}/status\n"
         "  Archivos   {lines}\n"
         "             {answers}\n"
         "  Y ahora, en otra terminal:\n"
         "  {test}",
-        seconds=decimal(seconds, 1),
         url=url,
         lines=logs / LOGS,
         answers=logs / ANSWERS,

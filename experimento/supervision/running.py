@@ -74,6 +74,7 @@ def explain_store_errors(suite: Running, settings: Settings) -> Iterator[None]:
         address = mask_url(suite.store)
         if suite.pid is not None:
             raise StoreUnavailable(f"{address}: {exc}.") from exc
+        refuse_deleted_files(settings.var_dir)
         raise StoreUnavailable(
             _(
                 "No hay ninguna suite en marcha con VAR_DIR={var_dir}, y en {address} {why}. {advice}",
@@ -117,6 +118,49 @@ def list_orphaned(var_dir: Path) -> dict[str, Process]:
         if not (is_alive(recorded.pid or 0) if is_running is None else is_running):
             return recorded.processes
     return {}
+
+
+def find_supervisor_without_files(var_dir: Path) -> int | None:
+    """Return the PID of a supervisor that still runs in this VAR_DIR, although its files there were deleted.
+
+    Its children show the folder. The roles have it in their environment, and the broker works there.
+    """
+    from experimento.supervision.broker import DATA  # noqa: PLC0415 it imports redis, which `stop` does without
+
+    resolved = var_dir.resolve()
+    for process in psutil.process_iter():
+        with suppress(psutil.Error, OSError):
+            uses_folder = process.environ().get("VAR_DIR") == str(resolved) or Path(process.cwd()) == resolved / DATA
+            parent = process.parent() if uses_folder and process.pid != os.getpid() else None
+            if parent and parent.pid != os.getpid() and _is_supervisor_of(parent, process):
+                return int(parent.pid)
+    return None
+
+
+def _is_supervisor_of(parent: psutil.Process, child: psutil.Process) -> bool:
+    """In `timeout 60 python -m experimento up`, both processes have those words, and only the inner one supervises."""
+    return _runs_supervisor(parent) and not _runs_supervisor(child)
+
+
+def _runs_supervisor(process: psutil.Process) -> bool:
+    words = process.cmdline()
+    return any(Path(word).stem == "experimento" for word in words) and not {"up", "broker"}.isdisjoint(words)
+
+
+def refuse_deleted_files(var_dir: Path) -> None:
+    """Raise SuiteError if a suite runs in this VAR_DIR. Call it when its files say that none does."""
+    if pid := find_supervisor_without_files(var_dir):
+        raise SuiteError(describe_deleted_files(var_dir, pid))
+
+
+def describe_deleted_files(var_dir: Path, pid: int) -> str:
+    """Return the message and the cure for a running suite whose VAR_DIR was deleted."""
+    return _(
+        "La suite (PID {pid}) sigue en marcha, pero se han borrado sus archivos de {var_dir}. "
+        "Deténgala con Ctrl-C en su terminal, o con: python -m experimento stop",
+        pid=pid,
+        var_dir=var_dir,
+    )
 
 
 def _decode(path: Path, text: str) -> Running:
@@ -197,6 +241,7 @@ def require_running_suite(settings: Settings) -> Running:
     """Return the running suite. Raises SuiteError if there is none."""
     suite = read_supervised(settings.var_dir)
     if suite is None:
+        refuse_deleted_files(settings.var_dir)
         raise make_not_running_error(settings)
     return suite
 

@@ -3,7 +3,6 @@
 import errno
 import os
 import sys
-import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -24,7 +23,7 @@ from comun.store.windows_advice import add_windows_advice
 from experimento.output.terminal import echo
 from experimento.supervision import orphans
 from experimento.supervision.broker import is_port_free
-from experimento.supervision.running import LOCK, list_orphaned, read_supervised, take_lock
+from experimento.supervision.running import LOCK, list_orphaned, read_supervised, refuse_deleted_files, take_lock
 
 ORPHAN_TIMEOUT = 30.0  # seconds to wait for a killed supervisor's processes; granian can take 10
 REDIS_TIMEOUT = 5.0  # seconds; Windows takes two to refuse a connection
@@ -75,6 +74,8 @@ def claim_var_dir(settings: Settings, *, patience: float = ORPHAN_TIMEOUT) -> in
 
     Raises SuiteError naming the suite that has it, or the processes that still hold it after `patience` seconds.
     """
+    if not (settings.var_dir / LOCK).exists():
+        refuse_deleted_files(settings.var_dir)
     if sys.platform != "win32":  # there, the processes end with their supervisor
         orphans.stop(settings.var_dir, list_orphaned(settings.var_dir), click.echo)
     start = time.monotonic()
@@ -161,9 +162,7 @@ def _require_writable(directory: Path, variable: str) -> Path:
         with suppress(PermissionError):  # the parent may be unreadable
             files.sync_directory(path.parent)
         files.check_directory(path, shared=variable == "LOGS_DIR")
-        with tempfile.TemporaryFile(dir=path) as file:
-            file.write(b"\n")
-            os.fsync(file.fileno())
+        files.check_writable(path)
     except files.NotOwned as exc:
         raise SuiteError(f"{variable}={path}: {exc.strerror}.") from exc
     except OSError as exc:

@@ -30,7 +30,15 @@ from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.loaded_code import CodeRecorder
 from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
-from experimento.supervision.running import Process, Running, publish, take_supervisor_lock, withdraw
+from experimento.supervision.running import (
+    LOCK,
+    Process,
+    Running,
+    describe_deleted_files,
+    publish,
+    take_supervisor_lock,
+    withdraw,
+)
 from experimento.supervision.service_watch import ServiceWatch
 from observatorio.panel.run_process import RunProcess
 
@@ -176,6 +184,7 @@ class Supervisor:
 
     async def _watch(self) -> None:
         reported_missing: list[str] = []
+        had_lock_file = (self._var_dir / LOCK).exists()
         dead_letters = Notices(self._state.started)
         problems = ProblemNotices(self._state.started, [child.spec.name for child in self._children])
         while not self._stop.is_set():
@@ -194,6 +203,9 @@ class Supervisor:
             for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
+            if had_lock_file and not (self._var_dir / LOCK).exists():
+                had_lock_file = False
+                self._console.say(describe_deleted_files(self._var_dir, os.getpid()))
             serving = (child for child in self._children if child.spec.stage == API and not child.is_ending)
             # a stopped granian's workers are expected to exit
             main = next((child.pid for child in serving), None)

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Sequence
 
 from comun.consumers import describe_write_refusal
 from comun.i18n.language import _
-from comun.store.role_errors import ErrorKind, ImportCure, describe_errors
+from comun.store.role_errors import WAITS, ErrorKind, ImportCure, describe_errors
 from comun.store.service_states import ServiceReport
 from experimento.supervision.probes import WorkSnapshot
 
@@ -31,6 +31,9 @@ class ProblemNotices:
         errors = {(error.role, error.kind, error.import_cure): error for error in own_errors}
         if new_errors := [error for key, error in errors.items() if key not in self._errors]:
             yield "\n".join(describe_errors(new_errors, self._supervised, services))
+        waiting_roles = {role for role, kind, _cure in self._errors if kind in WAITS}
+        for name in sorted(waiting_roles - {error.role for error in own_errors}):
+            yield _("«{name}» vuelve a avanzar.", name=name)
         self._errors = set(errors)
 
         # A restart may have mended a channel, so wait for an attempt of this run.
