@@ -215,10 +215,14 @@ class Settings:
         }
 
     def build_role_environment(self, environ: Mapping[str, str] = os.environ) -> dict[str, str]:
-        """Return `environment` without the RELOADED defaults, which would hide an edit from a restarted role."""
+        """Return `environment` without the RELOADED defaults, which would hide an edit from a restarted role.
+
+        The default of MONITOR_WORKERS is left out too: it would pass for a choice in an `up` with this environment.
+        """
         variables = self.environment(environ)
         for name, default in Settings().environment({}).items():
-            if name.startswith(RELOADED) and variables[name] == default and not is_configured(name, environ):
+            is_left_out = name.startswith(RELOADED) or name == "MONITOR_WORKERS"
+            if is_left_out and variables[name] == default and not is_configured(name, environ):
                 del variables[name]
         return variables
 

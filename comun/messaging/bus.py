@@ -18,7 +18,7 @@ from comun.clock import Clock
 from comun.config.settings import Settings
 from comun.errors import NothingSent, WrongResult, WrongRoute
 from comun.i18n.language import N_, _, use_session_language
-from comun.messages import MAX_BATCH, Hop, Role, Route, Status
+from comun.messages import MAX_BATCH, QUEUES, Hop, Role, Route, Status
 from comun.messaging.celery_app import SUITE_TASKS, SuiteCelery
 from comun.messaging.code_watch import CodeWatch, locate_caller, locate_function
 from comun.messaging.delayed_hops import DelayedHops
@@ -74,7 +74,7 @@ class Bus:
         self.clock = clock or Clock()
         self.code_watch = CodeWatch(self.store, role)
         self.takes_time: Callable[[], bool] = lambda: False  # whether the role's tasks wait for slow answers
-        self.beat_fields: dict[str, str] = {}  # what the role adds to each heartbeat
+        self.beat_fields: dict[str, object] = {}  # what the role adds to each heartbeat
         self.around_task: Callable[[list[Check]], AbstractContextManager[object]] = nullcontext  # entered by each task
         self._role = role
         self._delayed_hops = DelayedHops(self.send, Outbox(self.store).in_flight)
@@ -223,6 +223,10 @@ class Bus:
         self._progress += 1
 
     def _start_heartbeat(self) -> None:
+        declared = self.celery.list_user_queues()
+        consumed = self.celery.amqp.queues.consume_from.keys() - set(QUEUES)
+        self.beat_fields["user_queues"] = {queue: declared.get(queue, []) for queue in consumed}
+        self.beat_fields["has_periodic_tasks"] = bool(self.celery.conf.beat_schedule)
         self._heartbeat = heartbeat.make_loop(
             self.store,
             self._role.id,

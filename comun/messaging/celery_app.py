@@ -6,11 +6,13 @@ import re
 import sys
 import threading
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
+from functools import cached_property, partial
 from typing import Any
 
 import celery
 import kombu
+import redis
 from billiard import pool as prefork
 from celery import Celery, Task, signals
 from celery.app.amqp import AMQP
@@ -26,10 +28,10 @@ from kombu.connection import Connection
 
 from comun import store
 from comun.config.settings import Settings, isolate_environment
-from comun.errors import ConfigurationError, MalformedMessage
+from comun.errors import ConfigurationError, MalformedMessage, StoreUnavailable
 from comun.i18n.language import _, use_session_language
 from comun.log_lines import JsonLines, install_record_factory
-from comun.messages import Route
+from comun.messages import QUEUES, Route
 from comun.messaging import queues, remote_control
 from comun.messaging.code_watch import describe_exception
 from comun.messaging.dead_letters import DeadLetters
@@ -151,6 +153,21 @@ class SuiteConnection(Connection):
 class SuiteAmqp(AMQP):
     Connection = SuiteConnection
 
+    @cached_property
+    def send_task_message(self) -> Callable[..., Any]:
+        """Also note each queue of the user's that gets a task: the documented ACL allows no search for them."""
+        send = super().send_task_message
+
+        def send_and_note(producer: Any, name: str, message: Any, **options: Any) -> Any:
+            result = send(producer, name, message, **options)
+            queue = getattr(options.get("queue"), "name", options.get("queue"))
+            if queue and queue not in QUEUES:
+                with suppress(StoreUnavailable, redis.RedisError), store.translate_errors():  # the task is sent
+                    self.app.store.hset(store.USER_QUEUES, queue, name)
+            return result
+
+        return send_and_note
+
 
 class SuiteCelery(Celery):
     """A Celery application with the suite's configuration and dead letters."""
@@ -188,7 +205,30 @@ class SuiteCelery(Celery):
 
     def has_user_tasks(self) -> bool:
         """Tell whether any task is registered besides the suite's and Celery's own."""
-        return any(name not in SUITE_TASKS and not name.startswith("celery.") for name in self.tasks)
+        return bool(self._list_user_tasks())
+
+    def _list_user_tasks(self) -> list[str]:
+        return [name for name in self.tasks if name not in SUITE_TASKS and not name.startswith("celery.")]
+
+    def list_user_queues(self) -> dict[str, list[str]]:
+        """Return the queues besides the suite's that the user's tasks declare, each with the names of those tasks.
+
+        A task declares one with its own `queue=`, through `task_routes`, or in its entry of `beat_schedule`.
+        """
+        names = self._list_user_tasks()
+        declared = [(name, getattr(self.tasks[name], "queue", None)) for name in names]
+        for entry in self.conf.beat_schedule.values():
+            with suppress(LookupError, TypeError):  # beat reports an invalid entry
+                declared.append((entry["task"], entry["options"]["queue"]))
+
+        tasks_by_queue: dict[str, list[str]] = {}
+        for name, queue in declared:
+            if name not in names:
+                continue
+            with suppress(Exception):  # a user's router may need the arguments of a real call
+                route = self.amqp.router.route({"queue": queue} if queue else {}, name, task_type=self.tasks[name])
+                tasks_by_queue.setdefault(route["queue"].name, []).append(name)
+        return {queue: sorted({*tasks}) for queue, tasks in tasks_by_queue.items() if queue not in QUEUES}
 
     def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
         """Create a worker whose default node name is `role-pid@host`.

@@ -31,6 +31,7 @@ log = logging.getLogger(__name__)
 
 NAME = "suite"  # the transport's alias in kombu
 REMOTE = b".pidbox"  # suffix of the remote control channel
+OTHER_QUEUES_POLL = 0.05  # seconds for which a worker with several queues waits on one
 RESTORE_BATCH = 100  # maximum messages requeued per command
 # kombu treats KeyError as a lost connection, but a bad message can cause one too and would be redelivered forever.
 _BROKER_ERRORS = tuple({*redis.Transport.connection_errors, *redis.Transport.channel_errors} - {KeyError})
@@ -219,8 +220,9 @@ class Channel(redis.Channel):
     def _brpop_start(self, timeout: float | None = None) -> None:
         """Send a blocking wait and the fetch script together, so that a fetch takes one round trip.
 
-        The wait is a BLMOVE of a list's last element onto itself, which changes nothing. It watches only one list;
-        other queues and priorities are polled each time it returns. It is skipped while there is a backlog.
+        The wait is a BLMOVE of a list's last element onto itself, which changes nothing. It watches only one list, a
+        role's if the worker has one, so that a user's queue delays no check. Other queues and priorities are polled
+        each time it returns. It is skipped while there is a backlog.
         """
         if not self.carries_tasks:
             super()._brpop_start(timeout)
@@ -238,7 +240,9 @@ class Channel(redis.Channel):
         self._next_tag = os.urandom(16).hex()
         _held.add(self._next_tag)
         keys = (self.unacked_key, self.unacked_index_key, *lists)
-        wait = ("BLMOVE", queues[0], queues[0], "RIGHT", "RIGHT", timeout or self.brpop_timeout or 0)
+        watched = next((queue for queue in queues if queue in QUEUES), queues[0])
+        seconds = OTHER_QUEUES_POLL if len(queues) > 1 else timeout or self.brpop_timeout or 0
+        wait = ("BLMOVE", watched, watched, "RIGHT", "RIGHT", seconds)
         take = ("EVAL", _TAKE, len(keys), *keys, self._next_tag, MAX_ENTRY_SIZE, ENTRY_KEPT)
         commands = [take] if self._has_more else [wait, take]
         connection = self.client.connection

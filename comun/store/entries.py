@@ -28,6 +28,7 @@ KINDS = {
     store.LATEST_ENDED: "string",
     store.GIVEN_UP: "string",
     store.SERVICES: "hash",
+    store.USER_QUEUES: "hash",
     store.DEAD_LETTERS: "list",
     store.WORKERS: "hash",
     store.LEADER: "string",

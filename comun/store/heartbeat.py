@@ -35,7 +35,7 @@ def make_loop(
     in_hand: Callable[[], Sequence[str]] = tuple,
     after: Callable[[], object] = bool,
     queues: Callable[[], Mapping[str, bool] | None] = lambda: None,
-    fields: Mapping[str, str] | None = None,
+    fields: Mapping[str, object] | None = None,
 ) -> Loop:
     """Return a heartbeat loop, not yet started.
 
@@ -225,6 +225,8 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     beat["refused"] = {entries.parse_text(code): count for code, count in refused.items()}
     beat["in_hand"] = [parse_id(check_id) for check_id in beat.get("in_hand", ())]
     beat["failing"] = {entries.parse_text(loop): entries.parse_text(error) for loop, error in failing.items()}
+    user_queues = beat.get("user_queues", {}).items()  # each with the worker's tasks that declare it
+    beat["user_queues"] = {entries.parse_text(queue): [*map(entries.parse_text, tasks)] for queue, tasks in user_queues}
     if not isinstance(beat.get("queues"), dict | None):
         raise ValueError("not a heartbeat")
     return name, beat

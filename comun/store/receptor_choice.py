@@ -69,7 +69,7 @@ class ActiveReceptor:
         self._settings = settings
         self._configured = component or settings.receptor
         self._worker_pid: int | None = None  # set in the receptor's process, which publishes its configuration
-        self._beat_fields: dict[str, str] = {}
+        self._beat_fields: dict[str, object] = {}
         self._polled_at = float("-inf")  # monotonic seconds
         self._portion = self._compute_portion(self._configured) if limits_batches else None
         self._own = _make_choice(self._configured, self._configured.shown, self._portion, selected=False)
@@ -88,7 +88,7 @@ class ActiveReceptor:
         """Return this process's configured receptor."""
         return self._own._replace(since=self._since)
 
-    def report_to(self, beat_fields: dict[str, str]) -> None:
+    def report_to(self, beat_fields: dict[str, object]) -> None:
         """Keep this process's configured receptor in its heartbeat's fields, with when it was last replaced."""
         beat_fields[BEAT_FIELD] = self.describe_own().encode()
         beat_fields[_REPLACED_FIELD] = ""

@@ -22,6 +22,7 @@ from experimento.supervision.console.table import build_process_table, mark_held
 from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error, refuse_deleted_files
+from experimento.supervision.user_queues import find_queue_problems
 from experimento.system.suite_address import is_closed_local_port
 from observatorio.watch.alerts.health import read_failures
 from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
@@ -62,6 +63,8 @@ def print_status(*, check: bool) -> Exit:
         echo(problem)
     with suppress(StoreUnavailable):
         _print_dead_letters(store.connect(suite.store))
+    for problem in find_queue_problems(suite, store.connect(suite.store)).values():
+        echo(problem)
     states = {process.state for process in processes.values()}
     is_failing = bool(problems or states - {"ready"})
     return Exit.UNAVAILABLE if "given up" in states or (check and is_failing) else Exit.MET

@@ -32,10 +32,12 @@ from experimento.output.terminal import echo, shorten_path
 from experimento.reconciliation.stranded_checks import find_stranded_checks
 from experimento.supervision import broker as embedded
 from experimento.supervision import provenance, rollback, target_checks
+from experimento.supervision.api_processes import choose_api_processes
 from experimento.supervision.foreground import describe_addresses, describe_ready, supervise
 from experimento.supervision.plan import ChildSpec, plan_processes
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import build_monitor_url
+from experimento.supervision.service_duties import find_duties
 from experimento.supervision.startup_checks import apply_overrides, check_windows_start, claim_port, claim_var_dir
 from experimento.supervision.supervisor import Watcher
 from experimento.supervision.targets_keeper import TargetsKeeper
@@ -110,10 +112,19 @@ def _run_suite(options: UpOptions) -> Exit:
 
     # List the processes, and hand them to the supervisor.
     probes = Probes(settings.store, build_monitor_url(settings), settings.broker_url)  # they ask if a process is ready
-    processes = plan_processes(
-        settings, probes, sockets=raise_socket_limit(), broker=broker, roles=roles, receptors=options.receptors
-    )
     services = _plan_services(options.services_file, settings)  # `${BROKER_URL}` and the port are known only now
+    service_duties = find_duties(services)
+    processes = plan_processes(
+        settings,
+        probes,
+        sockets=raise_socket_limit(),
+        broker=broker,
+        roles=roles,
+        receptors=options.receptors,
+        services=service_duties,
+        runs_beat=not options.parts,  # a part may run on several machines, and each beat would send every task
+        choose_api_processes=partial(choose_api_processes, settings, reload=options.reload),
+    )
     schedules_checks = keeper is not None and Role.MONITOR in roles
     return supervise(
         [*processes, *services],
@@ -129,6 +140,7 @@ def _run_suite(options: UpOptions) -> Exit:
         arguments=localized.list_arguments("up", without="--targets"),
         watchdog=_make_watchdog(options, settings, keeper, alert_channels),
         on_giving_up=partial(_alert_if_unattended, options),
+        service_queues=service_duties.queues,
     )
 
 

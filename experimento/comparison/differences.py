@@ -30,6 +30,7 @@ _LONGEST = 100  # characters of a value
 _CONTEXT = 30  # characters that a shortened value keeps before its first difference
 _MODEL = "RECEPTOR_MODEL"
 _AVAILABILITY = "RECEPTOR_AVAILABILITY"
+_API_PROCESSES = "run.made_with.api_processes"  # `up` chooses their number by the code, so it is part of an edit
 _MONITOR_SOURCE_KEYS = ("monitor.log", "monitor.command", "monitor.database", "monitor.url", "monitor.target")
 _REQUEST_FILE_KEYS = ("put.body_file", "put.files", "put.parts", "setup.body_file", "setup.files", "setup.parts")
 # The program of a command, or the script that it gives to an interpreter.
@@ -41,6 +42,7 @@ _SCRIPT = re.compile(
 _CONSEQUENCES = {
     "run.request": ("put.url", "put.method", "put.task", "put.command"),
     "run.receptor_availability": (_AVAILABILITY, _MODEL),
+    _API_PROCESSES: ("MONITOR_WORKERS",),
 }
 _ITEM_LABELS = {"fault": N_("{key} del fallo «{name}»"), "process": N_("{key} del proceso «{name}»")}
 
@@ -345,6 +347,12 @@ def _read_services(run: Run) -> _Values | None:
     }
 
 
+def _read_api_processes(run: Run) -> _Values | None:
+    if (number := get_provenance(run).get("api_processes")) is None:
+        return None
+    return {_Subject(_API_PROCESSES): _Value(_("procesos de la API"), str(number))}
+
+
 def _read_versions(run: Run) -> _Values | None:
     """Return the versions of the system's libraries, and not those of a load generator beside it."""
     made_with = get_provenance(run)
@@ -360,7 +368,7 @@ def _name_values(key: str, texts: Mapping[str, str | None] | None) -> _Values | 
 
 _READERS: tuple[Callable[[Run], _Values | None], ...] = (
     *(_read_fault_name, _read_fault, _read_file, _read_load, _read_unclassified),
-    *(_read_settings, _read_services, _read_versions, _read_machine),
+    *(_read_settings, _read_services, _read_api_processes, _read_versions, _read_machine),
 )
 
 

@@ -69,7 +69,7 @@ _ROWS = (
     (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks buffered_witnesses"),
     (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie are_problems_masked"),
     (KeyClass.TEST, "run.made_with.", "machine clock"),
-    (KeyClass.SYSTEM, "run.made_with.", "application services service_digests"),
+    (KeyClass.SYSTEM, "run.made_with.", "application services service_digests api_processes"),
     # These are the system's only when the suite is tested.
     (KeyClass.SYSTEM, "run.made_with.", "commit changes code versions edits named_files"),
     (KeyClass.NONE, "run.made_with.", "of is_code_unknown named_edits unloaded_files reloaded_files"),

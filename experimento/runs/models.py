@@ -58,6 +58,7 @@ class Provenance(TypedDict, total=False):
     named_edits: list[Edit]  # those of them that the suite shipped otherwise
     unloaded_files: list[Text]  # some process runs another version of these than the saved one
     reloaded_files: list[Text]  # their running version changed during the load; `edits` has the last one
+    api_processes: Integer  # that served the suite's API; absent if unknown
     services: dict[Text, Text]  # the masked command of each service and extra worker, by name
     service_digests: dict[Text, Text]  # of those commands, with their masked words
 

@@ -8,7 +8,7 @@ from comun.i18n.language import LANGUAGES, N_, use_language
 from comun.messages import Role
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision.event_log import EventLog
-from experimento.supervision.plan import BROKER, ChildSpec
+from experimento.supervision.plan import BEAT, BROKER, ChildSpec
 from experimento.supervision.probes import ProcessExit
 from experimento.supervision.running import is_alive
 
@@ -29,7 +29,7 @@ class ExitReporter:
     def note(self, spec: ChildSpec, pid: int, *, since: float, code: int, asked: bool) -> None:
         """Record that a process exited at `since` (epoch seconds). `asked` means that the supervisor stopped it."""
         self._events.note(EventKind.STOPPED if asked else EventKind.ENDED, spec.name, code=code)
-        if spec.stage != BROKER and not spec.is_service:
+        if spec.stage not in (BROKER, BEAT) and not spec.is_service:  # only the roles have heartbeats
             self._pending.append(ProcessExit(spec.role, pid, since, None if asked else _describe_exit(code)))
 
     def note_servers(self, main: int | None, seen: Collection[int] | None) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import os
 import shutil
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +29,7 @@ from experimento.supervision.readiness import ReadinessNotifier
 from experimento.supervision.running import Running, build_monitor_url
 from experimento.supervision.supervisor import Companion, Supervisor, Watcher
 from experimento.supervision.targets_keeper import TargetsKeeper
+from experimento.supervision.user_queues import QueueNotices
 from experimento.supervision.windows import IS_WINDOWS
 
 LOG_DIRECTORY = "logs"  # in VAR_DIR; holds one log file per process
@@ -49,6 +50,7 @@ def supervise(
     watchdog: Companion | None = None,
     arguments: Sequence[str] = ("up",),
     on_giving_up: Callable[[str], object] | None = None,
+    service_queues: Collection[str] = (),
 ) -> Exit:
     """Keep the processes running until Ctrl-C, and return the command's exit code.
 
@@ -92,19 +94,22 @@ def supervise(
     notify_socket = get_notify_socket()
     notifier = ReadinessNotifier(notify_socket) if notify_socket and not IS_WINDOWS else None
     syncer = BrokerSyncer(settings.var_dir) if any(spec.stage == BROKER for spec in specs) else None
-    companions = (syncer, keeper, watchdog, trials, notifier)  # notify last
+    suite = Running(
+        build_monitor_url(settings),
+        settings.broker_url,
+        settings.logs_dir,
+        made_with={**made_with, **describe_services(specs, settings.var_dir)} if made_with else {},
+        store_url=settings.store,
+        receptor=_list_inherited_variables(settings),
+        service_queues=sorted(service_queues),
+    )
+    queue_notices = QueueNotices(suite) if any(spec.stage != BROKER for spec in specs) else None
+    companions = (syncer, keeper, watchdog, trials, queue_notices, notifier)  # notify last
     supervisor = Supervisor(
         specs,
         console=console,
         observer=probes,
-        board=Running(
-            build_monitor_url(settings),
-            settings.broker_url,
-            settings.logs_dir,
-            made_with={**made_with, **describe_services(specs, settings.var_dir)} if made_with else {},
-            store_url=settings.store,
-            receptor=_list_inherited_variables(settings),
-        ),
+        board=suite,
         var_dir=settings.var_dir,
         environment=settings.build_role_environment(),
         lock=lock,

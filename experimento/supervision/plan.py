@@ -2,21 +2,24 @@
 
 import signal
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import NamedTuple
 
 from comun.config.settings import Settings
-from comun.installation import IS_INSTALLED, ROOT, python_command
+from comun.i18n.language import _
+from comun.installation import IS_INSTALLED, ROOT, python_command, shell_join, spell_script
 from comun.messages import Role
 from comun.signals import EXIT_TIMEOUT
 from experimento.supervision.broker import Broker, resolve_host
 from experimento.supervision.probes import Probes
 
-BROKER, LOGS, WORKERS, API = range(4)  # stages: the broker starts first, then the rest; shutdown is in reverse
+BROKER, LOGS, WORKERS, BEAT, API = range(5)  # stages: the broker starts first, then the rest; shutdown is in reverse
 RESERVED_DESCRIPTORS = 80  # non-client descriptors of an API process: 64 threads' store connections, and a few more
 MIN_KEEP_ALIVE_DESCRIPTORS = 1024  # with fewer descriptors than this, HTTP keep-alive is disabled
 # Sends granian's log to stderr, so that the API's stdout has only what its code prints.
 GRANIAN_LOGGING = Path(__file__).with_name("granian_logging.json")
+BEAT_READY = "beat: ready"  # Celery's own line depends on how the user has configured logging
 BACKLOG = 4096  # listen backlog; Linux caps it at its own limit
 # Modules for the fork server to preload. Never a role's launcher, which reads the settings and builds its application.
 _STORE = ("redis", "hiredis", "orjson", "kombu.transport.redis", "sqlite3", "cronsim", "encodings.idna")
@@ -36,6 +39,28 @@ _MONITOR = (
 _WORKER = (*_CELERY, *_POOLS, *_STORE, *_BUS)
 _TARGETS = ("observatorio.watch.target_table",)  # the reader of the targets file, with pydantic
 _API = (*_WORKER, "granian.cli", *_MONITOR)
+
+
+class ApiProcesses(NamedTuple):
+    """How many processes serve the API, and a message if that is not what the settings say."""
+
+    number: int
+    notice: str = ""
+
+
+class ServiceDuties(NamedTuple):
+    """What the user's services do, and the roles' processes therefore leave alone."""
+
+    queues: frozenset[str] = frozenset()  # they consume these
+    beats: frozenset[Role] = frozenset()  # they run the beat of these roles
+
+
+class BeatPlan(NamedTuple):
+    """What to do about a role's periodic tasks. Only its worker can tell whether it has any, once it is ready."""
+
+    is_needed: Callable[[int], bool]  # takes that worker's PID
+    spec: ChildSpec | None  # None if this `up` runs no beat
+    notice: str = ""  # said instead
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +85,10 @@ class ChildSpec:
     crash_text: str = ""  # text that it prints when one of its own subprocesses has crashed
     reloads: bool = True  # whether `up --reload` restarts it
     shows_prints: bool = False  # it logs to stderr, so the console shows its stdout
+    beat: BeatPlan | None = None  # only the first worker of a role has one
+    replan: Callable[[], ChildSpec] | None = None  # gives the spec for each start, if that depends on the code
+    server_processes: int = 0  # of the API
+    notice: str = ""  # said at a start, unless the previous start had it too
 
     @property
     def role(self) -> str:
@@ -75,24 +104,44 @@ def plan_processes(
     broker: Broker | None,
     roles: Collection[Role] = tuple(Role),
     receptors: int = 1,
+    services: ServiceDuties = ServiceDuties(),  # noqa: B008 it is immutable
+    runs_beat: bool = True,
+    choose_api_processes: Callable[[], ApiProcesses] | None = None,
 ) -> list[ChildSpec]:
     """Return the specs of the processes for `roles`, with `receptors` callcenter workers.
 
     `sockets` is the socket limit per process. `broker` is None if an external broker is used.
+    `choose_api_processes` is called at each start of the API; by default the settings decide.
     """
     specs = [build_broker_spec(broker, probes)] if broker else []
     for role in Role:
         if role in roles and role is not Role.API:
-            specs += [
-                _build_worker_spec(role, probes, number)
+            first, *others = (
+                _build_worker_spec(role, probes, number, services.queues)
                 for number in range(receptors if role is Role.CALLCENTER else 1)
-            ]
-    loads = _API + _TARGETS if settings.targets else _API
-    argv = _build_api_command(settings, sockets)
-    # granian respawns forever if its workers crash slowly or in turns, so the supervisor counts the crashes.
-    crash_text = "Unexpected exit from worker"
-    api = ChildSpec("api", argv, API, probes.api_is_ready, loads=loads, crash_text=crash_text, shows_prints=True)
-    return specs + [api] * (Role.API in roles)
+            )
+            beat = None if role in services.beats else _plan_beat(role, settings, probes, runs_beat=runs_beat)
+            specs += [replace(first, beat=beat), *others]
+    if Role.API not in roles:
+        return specs
+
+    def plan_api() -> ChildSpec:
+        processes = choose_api_processes() if choose_api_processes else ApiProcesses(settings.monitor_workers)
+        return ChildSpec(
+            Role.API.id,
+            _build_api_command(settings, sockets, processes.number),
+            API,
+            probes.api_is_ready,
+            loads=_API + _TARGETS if settings.targets else _API,
+            # granian respawns forever if its workers crash slowly or in turns, so the supervisor counts the crashes.
+            crash_text="Unexpected exit from worker",
+            shows_prints=True,
+            replan=plan_api,
+            server_processes=processes.number,
+            notice=processes.notice,
+        )
+
+    return [*specs, plan_api()]
 
 
 def build_broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
@@ -100,23 +149,51 @@ def build_broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
     return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False)
 
 
-def _build_worker_spec(role: Role, probes: Probes, number: int) -> ChildSpec:
+def _build_worker_spec(role: Role, probes: Probes, number: int, service_queues: Collection[str]) -> ChildSpec:
     """Return a worker's spec. It is named after its queue, with a numeric suffix from the second worker on."""
     name = f"{role.id}-{number + 1}" if number else role.id
-    # The monitor's worker loads monitor/app.py, as the README's command does: a user's tasks are defined there.
-    module = Role.API.module if role is Role.MONITOR else role.module
-    argv = python_command("experimento.supervision.worker", f"{module}.celery", role.id, name)
+    argv = python_command(
+        "experimento.supervision.worker", name_application(role), role.id, name, *sorted(service_queues)
+    )
     stage = LOGS if role is Role.LOGS else WORKERS
     return ChildSpec(name, argv, stage, probes.worker_beats, queue=role.id, loads=_WORKER, shows_prints=True)
 
 
-def _build_api_command(settings: Settings, sockets: int) -> tuple[str, ...]:
+def name_application(role: Role) -> str:
+    """Return a role's Celery application. The monitor's is that of `monitor/app.py`, where a user adds tasks."""
+    return f"{Role.API.module if role is Role.MONITOR else role.module}.celery"
+
+
+def name_beat(role: Role) -> str:
+    """Return the name of the process that sends a role's periodic tasks."""
+    return f"beat-{role.id}"
+
+
+def _plan_beat(role: Role, settings: Settings, probes: Probes, *, runs_beat: bool) -> BeatPlan:
+    name = name_beat(role)
+    schedule_file = settings.var_dir / f"{name}.schedule"
+    if not runs_beat:
+        arguments = shell_join("-A", name_application(role), "beat", "-l", "info", "-s", str(schedule_file))
+        notice = _(
+            "«{role}» tiene tareas periódicas, y una parte de la suite no las envía, porque puede haber varias copias. "
+            "Arranque un solo beat, con el mismo BROKER_URL: {command}",
+            role=role.id,
+            command=f"{spell_script('celery')} {arguments}",
+        )
+        return BeatPlan(probes.has_periodic_tasks, None, notice)
+    argv = python_command("experimento.supervision.beat", name_application(role), str(schedule_file))
+    # It is restarted after its worker, and so needs no reload of its own.
+    spec = ChildSpec(name, argv, BEAT, lambda _pid: True, loads=_WORKER, ready_text=BEAT_READY, reloads=False)
+    return BeatPlan(probes.has_periodic_tasks, spec)
+
+
+def _build_api_command(settings: Settings, sockets: int, processes: int) -> tuple[str, ...]:
     options = {
         "--interface": "asginl",
         "--http": "1",
         "--host": resolve_host(settings.monitor_host),
         "--port": settings.monitor_port,
-        "--workers": settings.monitor_workers,
+        "--workers": processes,
         "--backlog": BACKLOG,
         # Connections beyond this wait in the backlog: they are served late, not refused, and no process runs out of
         # descriptors.

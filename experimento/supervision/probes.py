@@ -59,6 +59,7 @@ class Probes:
         self._queues = queues.connect(self._broker_url, self._store)
         self._outbox = Outbox(self._store)
         self._address = urlsplit(url)
+        self._has_periodic_tasks: dict[int, bool] = {}  # by a worker's PID
 
     def broker_answers(self, _pid: int = 0) -> bool:
         """Return whether the broker answers PING, which it does once its data is loaded."""
@@ -84,8 +85,15 @@ class Probes:
     def worker_beats(self, pid: int) -> bool:
         """Return whether the worker with this PID has sent a heartbeat, which means that it is consuming."""
         with suppress(StoreUnavailable):
-            return any(beat["pid"] == pid for beat in self._read_beats())
+            for beat in self._read_beats():
+                if beat["pid"] == pid:
+                    self._has_periodic_tasks[pid] = bool(beat.get("has_periodic_tasks"))
+                    return True
         return False
+
+    def has_periodic_tasks(self, pid: int) -> bool:
+        """Return whether a worker has a `beat_schedule`, by the heartbeat that showed it ready."""
+        return self._has_periodic_tasks.pop(pid, False)
 
     def api_is_ready(self, _pid: int = 0) -> bool:
         """Return whether the API answers `GET /health/live`. A user's hook may refuse the request: that counts too."""

@@ -33,6 +33,7 @@ class Process(NamedTuple):
     restarts: int
     created: float | None = None  # psutil's creation time, to detect PID reuse
     failure: str = ""  # the end of its output, if its last start ended before it was ready
+    server_processes: int = 0  # of the API
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,7 @@ class Running:
     made_with: dict[str, Any] = field(default_factory=dict)  # settings, versions and code revision at start-up
     store_url: str = ""  # empty: the broker is the store, too
     receptor: dict[str, str] = field(default_factory=dict, repr=False)  # RECEPTOR_… and TARGETS, for extra workers
+    service_queues: list[str] = field(default_factory=list)  # those that its services are known to consume
 
     @property
     def store(self) -> str:

@@ -96,7 +96,7 @@ def digest_code(source: str) -> str:
 
 def build_diff(name: str, source: str, secrets: Sequence[str] = (), root: Path = ROOT) -> str:
     """Return the unified diff from the shipped file to the masked `source`; empty if the original is unknown."""
-    original = _find_original(name, root)
+    original = find_original(name, root)
     if original is None or len(source) > _MAX_SOURCE_LENGTH:
         return ""
     original_lines = split_lines(original)
@@ -107,7 +107,7 @@ def build_diff(name: str, source: str, secrets: Sequence[str] = (), root: Path =
     return escape_lines(diff.expandtabs(4))
 
 
-def _find_original(name: str, root: Path) -> str | None:
+def find_original(name: str, root: Path) -> str | None:
     """Return a file as it was shipped: empty for a new file, and None if no copy has its digest."""
     digest = read_digests().get(name)
     if digest is None:

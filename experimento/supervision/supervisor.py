@@ -28,7 +28,7 @@ from experimento.supervision.event_log import EventLog
 from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.loaded_code import CodeRecorder
-from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
+from experimento.supervision.plan import API, BEAT, BROKER, LOGS, WORKERS, BeatPlan, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.running import (
     LOCK,
@@ -100,7 +100,8 @@ class Supervisor:
         self._draining = draining
         self._companions = companions
         self._nursery = windows.JobLauncher(environment) if windows.IS_WINDOWS else ForkServer(environment)
-        self._children = [Child(spec, console, self._nursery, lock) for spec in specs]
+        self._make_child = partial(Child, console=console, nursery=self._nursery, lock=lock)
+        self._children = [self._make_child(spec) for spec in specs]
         self._services = ServiceWatch(self._children)
         self._panel_run = RunProcess(Settings(var_dir=var_dir))
         self._console = console
@@ -180,6 +181,7 @@ class Supervisor:
             for child in group:
                 self._keepers[child.spec.name] = self._spawn(self._keep_running(child, group))
             await self._wait_until_ready(group)
+        await self._wait_until_ready([child for child in self._children if child.spec.stage == BEAT])
         self._console.say(self._welcome(time.monotonic() - start))
 
     async def _watch(self) -> None:
@@ -219,7 +221,7 @@ class Supervisor:
 
     async def _wake_api(self) -> None:
         """Send a request to the API: a respawned process of its server has no heartbeat until it gets one."""
-        for child in self._children:
+        for child in tuple(self._children):  # a beat may join or leave meanwhile
             if child.spec.stage == API and not child.spec.is_service and child.ready.is_set() and child.pid:
                 await self._probe(partial(child.spec.ready, child.pid), False)
 
@@ -315,6 +317,11 @@ class Supervisor:
             await _wait(child.stopping, HOLD_POLL)
 
     async def _run_once(self, child: Child) -> int:
+        previous_notice = child.spec.notice if child.restarts >= 0 else ""
+        if child.spec.replan:
+            child.spec = child.spec.replan()
+        if child.spec.notice and child.spec.notice != previous_notice:
+            self._console.say(child.spec.notice)
         try:
             await child.start()
         except OSError as exc:  # too many processes, no memory, no such program
@@ -344,8 +351,10 @@ class Supervisor:
             await self._probe(partial(child.spec.ready, pid), False) and child.said_ready
         ):
             await asyncio.sleep(READY_POLL)
-        if code:
+        if code and child.spec.stage != BEAT:  # it has its worker's code, and may leave the suite
             self._code.record(child.spec.name, code)
+        if child.spec.beat and pid and not self._stop.is_set():
+            self._follow_with_beat(child, child.spec.beat, is_needed=child.spec.beat.is_needed(pid))
         child.ready_at = time.monotonic()
         child.failure = ""
         child.enter("ready")
@@ -355,6 +364,29 @@ class Supervisor:
         self._events.note(EventKind.READY, child.spec.name)
         if child.restarts:
             self._console.say(_("«{name}» vuelve a estar listo.", name=child.spec.name))
+
+    def _follow_with_beat(self, worker: Child, plan: BeatPlan, *, is_needed: bool) -> None:
+        """Start, restart or remove a role's beat. Its worker has just loaded the code, and so the schedule."""
+        if plan.spec is None:
+            if is_needed and not worker.ever_ready:
+                self._console.say(plan.notice)
+            return
+        beat = next((child for child in self._children if child.spec is plan.spec), None)
+        if beat and is_needed:
+            beat.reload(GRACE)
+        elif beat:
+            beat.stop()
+            beat.kill()
+            self._children.remove(beat)
+            self._console.say(_("«{name}» ya no tiene tareas periódicas.", name=worker.spec.name))
+        elif is_needed:
+            beat = self._make_child(plan.spec)
+            self._children.append(beat)
+            self._keepers[plan.spec.name] = self._spawn(self._keep_running(beat, [beat, worker]))
+            text = _(
+                "«{name}» tiene tareas periódicas, y las envía «{beat}».", name=worker.spec.name, beat=plan.spec.name
+            )
+            self._console.say(text)
 
     def _reload(self) -> None:
         for child in self._children:
@@ -482,6 +514,7 @@ class Supervisor:
                 max(child.restarts, 0),
                 child.created,
                 child.failure,
+                child.spec.server_processes,
             )
             for child in self._children
         }

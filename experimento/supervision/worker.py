@@ -1,7 +1,7 @@
-"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME`: start a worker like `celery worker` does.
+"""`python -m experimento.supervision.worker APPLICATION QUEUE NAME [SERVICE_QUEUE]…`: start a role's worker.
 
-The `celery` command first imports all its subcommands and an interactive shell, which takes a third of a worker's
-start-up time.
+It does what `celery worker` does, but that command first imports all its subcommands and an interactive shell,
+which takes a third of a worker's start-up time.
 """
 
 import signal
@@ -26,8 +26,11 @@ from experimento.supervision import windows
 from experimento.supervision.launcher_checks import describe_ineffective_edits
 
 
-def main(application: str, queue: str, name: str) -> int:
-    """Run the worker until it is stopped, and return its exit code."""
+def main(application: str, queue: str, name: str, *service_queues: str) -> int:
+    """Run the worker until it is stopped, and return its exit code.
+
+    Besides `queue`, it takes those that its own tasks declare, except another role's and the `service_queues`.
+    """
     # Celery puts the working directory first on the path unless it is on it already. Last, it cannot shadow the
     # suite's packages, and the user's own modules (RECEPTOR_MODEL=python:…) can still be imported.
     sys.path.append(str(Path.cwd()))
@@ -39,7 +42,10 @@ def main(application: str, queue: str, name: str) -> int:
     with use_session_language():
         for warning in describe_ineffective_edits(application.rpartition(".")[0]):
             print(warning, flush=True)  # noqa: T201 the terminal of `up` shows stdout
-    worker = app.Worker(hostname=node, loglevel="INFO", queues=queue, quiet=True, **_choose_pool(app))
+    pool = _choose_pool(app)
+    declared = app.list_user_queues() if isinstance(app, SuiteCelery) else {}
+    queues = [queue, *(declared.keys() - set(service_queues))]
+    worker = app.Worker(hostname=node, loglevel="INFO", queues=queues, quiet=True, **pool)
     if windows.IS_WINDOWS:
         windows.listen_for_stop(lambda: signal.raise_signal(signal.SIGTERM))
     worker.start()

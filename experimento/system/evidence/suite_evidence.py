@@ -362,6 +362,8 @@ class SuiteEvidence:
         if suite is None or not suite.made_with:
             return {**provenance.describe_load_generator(), "is_code_unknown": True}
         made_with = {"of": "suite", **provenance.describe_machine(), **suite.made_with, **self._describe_code(suite)}
+        if (api := suite.processes.get(Role.API.id)) and api.server_processes:
+            made_with["api_processes"] = api.server_processes
         with suppress(StoreUnavailable):
             choice = receptor_choice.read(store.connect(suite.store))
             if choice and choice.shown != choice.configured:  # changed by `receptor set` since startup

@@ -16,7 +16,7 @@ from comun.causes import Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
 from comun.draws import draw_first_number
-from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongResult, WrongRoute
+from comun.errors import MalformedMessage, NothingSent, StoreUnavailable, WrongClock, WrongResult, WrongRoute
 from comun.ids import add_target_key, new_id, target_key
 from comun.messages import Role, Route, Status
 from comun.messaging.bus import Bus
@@ -431,3 +431,22 @@ def test_a_relay_that_passes_on_nothing_is_named(bus):
     bus.celery.tasks[Route.PLATFORM_REQUEST.task]([[new_id(NOW, number), None] for number in range(20)])
     error = wait_for_error(bus)
     assert (error.kind, error.places) == (ErrorKind.DROPPED, [locate(relay)])
+
+
+def test_a_retry_without_end_is_reported_for_as_long_as_it_lasts(bus):
+    is_mended = threading.Event()
+
+    def read_clock():
+        if not is_mended.is_set():
+            raise WrongClock("the year is 1970")
+
+    retrying = threading.Thread(target=retry_with_backoff, args=[read_clock], kwargs={"longest": 0.05})
+    retrying.start()
+    bus.code_watch.start()
+    try:
+        error = wait_for_error(bus)
+    finally:
+        is_mended.set()
+        retrying.join()
+    assert (error.kind, error.detail, error.blocks_checks) == (ErrorKind.WAITING, "the year is 1970", True)
+    wait_until(lambda: not read_errors(bus.store), 30)
