@@ -39,7 +39,7 @@ from comun.ledger_format import (
     has_rotated,
 )
 from comun.messages import Hop, Status
-from comun.reasons import describe_error, reason
+from comun.reasons import DAMAGED, WORDS, describe_error, reason
 from log_manager.files import AppendedFile
 from log_manager.lines import Row, plan_additions
 from log_manager.rotation import Rotation, release
@@ -288,7 +288,8 @@ class Ledger:
                 raise FileUnwritable(exc.filename2 or exc.filename or self._directory, reason(exc)) from exc
             except sqlite3.Error as exc:
                 why = own.explain_sqlite_error(exc, self._directory)
-                self.close()  # a connection stays read-only once it is, and Windows renames no open file
+                if why in (DAMAGED, WORDS[errno.EACCES]):
+                    self.close()  # Windows renames no open file, and a connection that was opened read-only stays so
                 raise FileUnwritable(self._path, why) from exc
 
     def _begin(self, db: sqlite3.Connection) -> dict[str, Committed]:

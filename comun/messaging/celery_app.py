@@ -217,9 +217,10 @@ class SuiteCelery(Celery):
         """
         names = self._list_user_tasks()
         declared = [(name, getattr(self.tasks[name], "queue", None)) for name in names]
-        for entry in self.conf.beat_schedule.values():
-            with suppress(LookupError, TypeError):  # beat reports an invalid entry
-                declared.append((entry["task"], entry["options"]["queue"]))
+        with suppress(LookupError, TypeError, AttributeError):  # beat reports an invalid schedule
+            for entry in self.conf.beat_schedule.values():
+                if queue := entry.get("options", {}).get("queue"):
+                    declared.append((entry["task"], queue))
 
         tasks_by_queue: dict[str, list[str]] = {}
         for name, queue in declared:

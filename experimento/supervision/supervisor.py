@@ -228,7 +228,7 @@ class Supervisor:
     async def _wait_until_ready(self, group: Sequence[Child]) -> None:
         reported_at = time.monotonic()
         last_message = ""
-        while not all(child.ready.is_set() for child in group):
+        while not all(child.ready.is_set() or child.stopping.is_set() for child in group):
             missing = [child.spec.name for child in group if not child.ready.is_set() and not child.given_up]
             if missing and time.monotonic() - reported_at > READY_WARNING:
                 error = await self._probe(self._observer.trouble, "")

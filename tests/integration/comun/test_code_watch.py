@@ -11,7 +11,6 @@ from itertools import accumulate
 
 import pytest
 
-from comun import store
 from comun.causes import Code
 from comun.config.receptor_model import parse
 from comun.config.settings import Settings
@@ -282,12 +281,15 @@ def test_an_error_holds_no_secret(monkeypatch):
     assert error.detail == "ValueError: *** at http://***@shop/"
 
 
-def test_an_endless_loop_is_reported_until_it_ends_and_a_wait_for_the_broker_is_not(bus):
+def test_an_endless_loop_is_reported_until_it_ends_and_a_wait_for_the_broker_is_not_one(bus):
     released = threading.Event()
     attempts = []
 
+    def list_loops():
+        return [error for error in read_errors(bus.store) if error.kind is not ErrorKind.WAITING]
+
     def ask_broker():
-        attempts.append(bus.store.exists(store.ROLE_ERRORS + "callcenter"))
+        attempts.append(list_loops())
         if len(attempts) < 40:
             raise StoreUnavailable("away")
 
@@ -304,7 +306,7 @@ def test_an_endless_loop_is_reported_until_it_ends_and_a_wait_for_the_broker_is_
     worker = threading.Thread(target=run_task, args=(bus, BATCH[:1]))
     worker.start()
     try:
-        error = wait_for_error(bus)
+        (error,) = wait_until(list_loops, 30)
     finally:
         released.set()
         worker.join()
