@@ -423,7 +423,7 @@ class ImportCureJson(TypedDict):
     command: str
 
 
-@_described(N_("El último error del código de un rol; `places` da su archivo y su línea."))
+@_described(N_("El último error de un rol; `places` da su archivo y, si es del código, su línea."))
 class CodeError(TypedDict):
     role: str
     kind: str

@@ -546,7 +546,7 @@ def test_a_role_with_an_error_is_not_shown_as_running(stub: PanelStub, visit: Vi
     page = visit.open(stub.url)
     expect(page.locator("#problems code")).to_have_text("NameError: <b>")
     expect(page.locator("#station-callcenter .alive")).to_have_text("Falla")
-    expect(page.locator("#flow-note")).to_contain_text("Hay un error en el código de: Receptor de call center.")
+    expect(page.locator("#flow-note")).to_contain_text("Hay un error en: Receptor de call center.")
 
 
 def test_each_service_is_shown_with_its_state(stub: PanelStub, visit: Visit) -> None:

@@ -78,7 +78,7 @@ function showFlow({ isLost, broker, stations, services }) {
   const names = down.join(', ');
   if (down.length) parts.push(ngettext('Está detenido: {names}.', 'Están detenidos: {names}.', down.length, { names }));
   const failing = stations.filter((station) => station.has_error).map(({ title }) => title);
-  if (failing.length) parts.push(_('Hay un error en el código de: {names}.', { names: failing.join(', ') }));
+  if (failing.length) parts.push(_('Hay un error en: {names}.', { names: failing.join(', ') }));
   if (waiting.length) parts.push(_('Mensajes que esperan: {list}.', { list: waiting.join(', ') }));
   const time = lasting(STUCK_MS, 0);
   const isHidden = stations.some(({ depth, oldest_ms: age }) => depth > 0 && age == null);
