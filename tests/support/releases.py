@@ -24,6 +24,7 @@ RELEASES = (
     "ed04564d",
     "dda5d793",
     "4e5f7b6b",
+    "c8426f13",
 )
 FIRST, SECOND, *_, LAST = RELEASES
 WITH_SAMPLES = RELEASES[2:]  # those with `samples/`
@@ -32,6 +33,9 @@ WITH_ALERTS = RELEASES[7:]  # those with `alerts/`
 WITH_RESPONSES = RELEASES[8:]  # those with a run of partly read responses, and one of counted responses
 WITH_EDITS = RELEASES[9:]  # those with a run before and after an edit, and `callcenter-pause/`
 WITH_OWN_FAULTS = RELEASES[11:]  # those with runs of a system's own faults, and one of timed work
+WITH_INTAKE_FILES = RELEASES[12:]  # those with `intake/`
+WITH_DIGESTS = RELEASES[12:]  # those with `digests/`
+WITH_SIGNS = RELEASES[12:]  # those with runs of a fault's sign, of own faults in tables, and of reused connections
 
 
 def copy(release, folder):

@@ -23,7 +23,7 @@ from experimento.runs.records import Record, RequestOutcome, UnreadableRun
 from experimento.workload.client import classify_error
 from observatorio.panel.runs import REPORT, Runs, read_file
 from tests.support import releases
-from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_EDITS, WITH_OWN_FAULTS, WITH_RESPONSES
+from tests.support.releases import FIRST, FIXTURES, SECOND, WITH_EDITS, WITH_OWN_FAULTS, WITH_RESPONSES, WITH_SIGNS
 
 RUNS = sorted(path.relative_to(FIXTURES) for path in FIXTURES.glob("*/runs/*"))
 EDITED_FILE = "receptor_de_callcenter/tasks.py"
@@ -86,6 +86,36 @@ def test_released_own_faults_keep_their_misses_and_detection_times(tmp_path, rel
     detection = json.loads(json.dumps(judge_folder(folder, ())["detection"]))
     assert released["failures"]["seen"] == 12
     assert (detection["failures"], detection["misses"]) == (released["failures"], released["misses"])
+
+
+@pytest.mark.parametrize("release", WITH_SIGNS)
+def test_released_own_faults_from_tables_keep_their_misses_and_detection_times(tmp_path, release):
+    (folder,) = releases.copy(release, tmp_path).glob("runs/*-by-rows")
+    released = json.loads((folder / "summary.json").read_text(encoding="utf-8"))["detection"]
+    detection = json.loads(json.dumps(judge_folder(folder, ())["detection"]))
+    assert released["failures"]["seen"]
+    assert (detection["failures"], detection["misses"]) == (released["failures"], released["misses"])
+
+
+@pytest.mark.parametrize("release", WITH_SIGNS)
+def test_a_released_sign_still_shows_that_a_masked_fault_happened(tmp_path, release):
+    (folder,) = releases.copy(release, tmp_path).glob("runs/*-signs")
+    released = json.loads((folder / "summary.json").read_text(encoding="utf-8"))
+    summary = judge_folder(folder, ())
+    assert (summary["exit"], summary["fault_signs"]) == (Exit.MET, released["fault_signs"])
+
+    (folder / "signs.json").unlink()
+    assert judge_folder(folder, ())["exit"] == Exit.INCONCLUSIVE
+
+
+@pytest.mark.parametrize("release", WITH_SIGNS)
+def test_released_failures_stay_those_of_reused_connections(release):
+    (folder,) = (FIXTURES / release).glob("runs/*-reused")
+    failures = [
+        record for record in run_folder.read_run(folder).records if record.outcome is not RequestOutcome.ACCEPTED
+    ]
+    assert failures
+    assert all(record.after_success for record in failures)
 
 
 def invoke(command, *words):
