@@ -103,13 +103,12 @@ evidence: venv/.requirements-dev ## Graba de nuevo la evidencia de las aplicacio
 	@RECORD=1 $(BIN)/python -m pytest $(PARALLEL) --live -m "not slow" $$(grep -lE 'mark[._]recorded' celery_proof/tests/acceptance/*.py)
 
 # Where orjson has no wheel, a plain `pip install -r` says so, instead of looking for a Rust compiler.
-# The first two lines of requirements.txt are advice for users, which uv would drop.
-# requirements.lock is a copy, from which the suite installs: `pip freeze` may overwrite the original.
-lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas, con hashes (UPGRADE=--upgrade las actualiza)| Regenerates the lock files, with hashes (UPGRADE=--upgrade updates the versions)
-	advice=$$(head -n 2 requirements.txt) && $(LOCK) --only-binary orjson -o requirements.txt pyproject.toml && \
-		lock=$$(cat requirements.txt) && printf '%s\n' "$$advice" "$$lock" > requirements.txt
-	cp requirements.txt requirements.lock
-	$(LOCK) -c requirements.txt --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
+# requirements.txt has the lock's pins without their hashes: with them, pip would refuse a line that a user adds.
+lock: venv/.requirements-dev ## Regenera los archivos de versiones fijadas y requirements.txt (UPGRADE=--upgrade las actualiza)| Regenerates the lock files and requirements.txt (UPGRADE=--upgrade updates the versions)
+	$(LOCK) --only-binary orjson -o requirements.lock pyproject.toml
+	echo '# Add your own packages at the end. `make lock` generates this file from requirements.lock, which has the hashes.' > requirements.txt
+	sed -E '/^( |#|$$)/d; s/ \\$$//' requirements.lock >> requirements.txt
+	$(LOCK) -c requirements.lock --no-strip-extras --extra chaos --group dev -o requirements-dev.txt pyproject.toml
 	@for name in $(basename $(notdir $(wildcard tests/locks/*.txt))); do \
 		case $$name in celery-5.2|build) oldest=3.9;; *) oldest=3.14;; esac; \
 		$(COMPILE) --python-version $$oldest --no-annotate --only-binary gevent,greenlet \

@@ -18,7 +18,7 @@ MODULE_COMMAND = "python -m experimento"  # the spelling in messages; `language`
 ROOT = Path(__file__).resolve().parent.parent  # the code: a checkout, or site-packages
 IS_INSTALLED = any(ROOT.glob(DISTRIBUTION.replace("-", "_") + "-*.dist-info"))
 WORK_DIR = Path.cwd() if IS_INSTALLED else ROOT  # holds var/ and runs/; the working directory of child processes
-LOCK = ROOT / "requirements.lock"  # a copy of the shipped requirements.txt, which `pip freeze` may overwrite
+LOCK = ROOT / "requirements.lock"  # the suite's own packages with their hashes; requirements.txt is for users to edit
 VENV = ROOT / "venv"  # the environment that `make run` creates in a checkout
 VENV_PYTHON = VENV / ("Scripts/python.exe" if os.name == "nt" else "bin/python")
 

@@ -1,7 +1,6 @@
-"""Split `requirements.txt` into what is installed with hashes, which includes the lock, and what a user has added.
+"""Split `requirements.txt` into the suite's own packages, which come from the lock, and what a user has added.
 
-pip refuses a file with both kinds. This module runs before anything is installed, and on old Pythons, so it cannot
-use `comun.inputs.text_reader`.
+This module runs before anything is installed, and on old Pythons, so it cannot use `comun.inputs.text_reader`.
 """
 
 from __future__ import annotations
@@ -20,6 +19,7 @@ _COMMENT = re.compile(r"(?:^|\s)#.*")
 _HASH = re.compile(r"--hash[= ]\s*\S+")
 _EXTRAS = re.compile(r"^([\w.-]+)\[.*?\]")
 _PACKAGE = re.compile(r"(?P<name>\w[\w.-]*)\s*(?P<extras>\[.*?\])?\s*(?:[=<>!~;@(]|$)")
+_PIN = re.compile(r"[\w.-]+\s*(?:\[.*?\])?\s*==\s*(?P<version>[^\s;]+)")
 _EGG = re.compile(r"#egg=(?P<name>[\w.-]+)")
 # The forms that `pip freeze` writes: `name==1.0`, `name @ URL` and `-e PATH`.
 _FROZEN = re.compile(r"(?P<name>[\w.-]+)===?[^\s;]+$|[\w.-]+ @ |-e ")
@@ -35,43 +35,42 @@ class SplitRequirements(NamedTuple):
     constraints: str  # the locked versions, without the hashes, which would make pip ask for one on every line
     options: str  # such as `--index-url`, which applies to the added entries too
     added_entries: list[str]  # the user's requirements that have no hash
-    is_overridden: bool  # the file names a package of the lock without a hash, as `pip freeze` does
+    is_overridden: bool  # the file asks for a package of the lock, and not for its locked version
 
 
 def split_requirements(path: Path, lock: Path) -> SplitRequirements:
     """Split a requirements file. For a package of the lock, the lock's version replaces the file's. Raises OSError."""
-    locked = [entry for entry in _read_entries(lock) if _HASH.search(entry)]
+    lock_entries = list(_read_entries(lock))
+    locked = [entry for entry in lock_entries if _HASH.search(entry)]
+    shipped_entries = set(map(_drop_hashes, locked))
+    locked_pins = set(map(_parse_pin, locked)) - {None}
     own_packages = _CHECKOUT_PACKAGES.union(map(_parse_name, locked))
     # The suite needs colorama only on Windows. Elsewhere, it is listed because the user's code may need it.
     windows_packages = {_parse_name(entry) for entry in locked if "; sys_platform == 'win32'" in entry}
-    options = [entry for entry in _read_entries(lock) if _is_shared_option(entry)]
+    options = [entry for entry in lock_entries if _is_shared_option(entry)]
     added_entries = []
     is_overridden = False
     for entry in _read_entries(path):
-        has_hash = bool(_HASH.search(entry))
+        if _drop_hashes(entry) in shipped_entries:
+            continue
         name = _parse_name(entry)
         if _is_shared_option(entry):
             options.append(entry)
-        elif name not in own_packages and has_hash:
+        elif name not in own_packages and _HASH.search(entry):
             locked.append(entry)
         elif name not in own_packages:
             added_entries.append(_anchor_included_file(entry, path.parent))
-        elif not has_hash and name not in _CHECKOUT_PACKAGES:
-            is_overridden = True
+        elif name not in _CHECKOUT_PACKAGES:
+            if _parse_pin(entry) not in locked_pins:
+                is_overridden = True
             extras = _parse_extras(entry)  # `celery[sqs]` asks for more than the lock has
             if extras or name in windows_packages:
                 added_entries.append(name + extras)
-    options = [option for option in dict.fromkeys(options) if option != "--require-hashes"]
-    constraints = [_EXTRAS.sub(r"\1", _HASH.sub("", entry)).strip() for entry in locked]
+    options = list(dict.fromkeys(options))
+    constraints = [_EXTRAS.sub(r"\1", _drop_hashes(entry)) for entry in locked]
     return SplitRequirements(
         _join([*options, *locked]), _join(constraints), _join(options), added_entries, is_overridden
     )
-
-
-def has_added_entries(path: Path) -> bool:
-    """Return whether a requirements file exists, and has a requirement without a hash."""
-    entries = _read_entries(path) if path.is_file() else ()
-    return any(not _HASH.search(entry) and not _is_shared_option(entry) for entry in entries)
 
 
 def is_frozen(entry: str) -> bool:
@@ -94,8 +93,18 @@ def _read_entries(path: Path) -> Iterator[str]:
 
 def _parse_name(entry: str) -> str:
     """Return an entry's package, normalized as in PEP 503; "" for an option or a path."""
-    package = _PACKAGE.match(_HASH.sub("", entry)) or _EGG.search(entry)
+    package = _PACKAGE.match(_drop_hashes(entry)) or _EGG.search(entry)
     return re.sub(r"[-_.]+", "-", package["name"]).lower() if package else ""
+
+
+def _parse_pin(entry: str) -> tuple[str, str] | None:
+    """Return the package and the version of `name==1.0`; None for an entry that pins no version."""
+    pin = _PIN.match(entry)
+    return (_parse_name(entry), pin["version"]) if pin else None
+
+
+def _drop_hashes(entry: str) -> str:
+    return _HASH.sub("", entry).strip()
 
 
 def _parse_extras(entry: str) -> str:

@@ -1,6 +1,7 @@
 """Create `venv/` with a Python that can run the suite, and install a lock file into it.
 
-Both the Makefile and `environment.enter` use this module. It must work on an old Python with only the standard library.
+The Makefile, the Dockerfile and `environment.enter` use this module. It must work on an old Python with only the
+standard library.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ from pathlib import Path
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.installation import LOCK, ROOT, VENV, VENV_PYTHON
-from comun.requirements_file import SplitRequirements, drop_version, has_added_entries, is_frozen, split_requirements
+from comun.requirements_file import SplitRequirements, drop_version, is_frozen, split_requirements
 from comun.secrets import mask
 from experimento.pythons import Python, explain_unsupported, find_pythons, inspect_python
 
 PYTHON = VENV_PYTHON
 REQUIREMENTS = "requirements.txt"
-COMMON_PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-compile", "--no-user")
-PIP_OPTIONS = (*COMMON_PIP_OPTIONS, "--require-hashes")
+COMMON_PIP_OPTIONS = ("--quiet", "--disable-pip-version-check", "--no-user")
+PIP_OPTIONS = (*COMMON_PIP_OPTIONS, "--no-compile", "--require-hashes")
 WHEELS_ONLY = "--only-binary=:all:"
 INSTALLERS = {"pip", "setuptools", "uv", "wheel"}
 UNREACHABLE_INDEX = re.compile("Retrying|Failed to fetch")  # in the errors of pip and of uv
@@ -66,8 +67,12 @@ def prepare_venv(lock: str = REQUIREMENTS, uv: str = "uv", command: Sequence[str
 
 
 def has_pending_entries() -> bool:
-    """Return whether a user has added lines to `requirements.txt` that `venv/` may lack."""
-    return PYTHON.exists() and has_added_entries(ROOT / REQUIREMENTS) and not _is_installed(REQUIREMENTS)
+    """Return whether a user has added or changed lines of `requirements.txt` since `venv/` was last prepared."""
+    sources = _locate_sources(REQUIREMENTS)
+    if not all(path.exists() for path in (PYTHON, *sources)) or _is_installed(REQUIREMENTS):
+        return False
+    parts = split_requirements(*sources)
+    return bool(parts.added_entries) or parts.is_overridden
 
 
 def is_venv_unfinished() -> bool:
@@ -233,13 +238,13 @@ def _install_lock(python: Python, lock: str, uv: str, *, may_compile: bool) -> N
 
 
 def _install_added_entries(lock: str, uv: str) -> None:
-    """Install the lines without a hash. They cannot change a locked version."""
+    """Install the packages that a user has added without a hash. They cannot change a locked version."""
     parts = split_requirements(*_locate_sources(lock))
     if parts.is_overridden:
         print(_("Los paquetes de la suite tienen sus versiones fijadas, y no las de {lock}.", lock=lock), flush=True)
     if not parts.added_entries:
         return
-    text = _("Instalando sin verificar las líneas de {lock} que no tienen hash: {entries}…")
+    text = _("Instalando sin verificar las líneas añadidas a {lock}: {entries}…")
     print(text.format(lock=lock, entries=mask(", ".join(parts.added_entries[:SHOWN_ENTRIES]))), flush=True)
     installer = _UnverifiedInstaller(lock, uv, parts)
     if installer.install(*parts.added_entries):
@@ -329,7 +334,7 @@ def _run_and_read_errors(*command: str) -> tuple[bool, str]:
 
 
 def main() -> None:
-    """The Makefile's entry point."""
+    """The entry point of the Makefile and the Dockerfile."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # no traceback on Ctrl-C
     sys.stdout.reconfigure(errors="replace")  # type: ignore[union-attr]
@@ -338,12 +343,16 @@ def main() -> None:
     parser.add_argument("lock")
     parser.add_argument("--uv", default="uv")
     parser.add_argument("--refuse-other-venv", action="store_true")
+    parser.add_argument("--added-only", action="store_true", help="venv/ already has the locked packages")
     parser.add_argument("--python", nargs=argparse.REMAINDER, default=[])
     arguments = parser.parse_args()
     try:
         if arguments.refuse_other_venv:
             _refuse_other_venv(arguments.python)
-        prepare_venv(arguments.lock, arguments.uv, arguments.python)
+        if arguments.added_only:
+            _install_added_entries(arguments.lock, arguments.uv)
+        else:
+            prepare_venv(arguments.lock, arguments.uv, arguments.python)
     except InstallationError as exc:
         sys.exit(str(exc))
 

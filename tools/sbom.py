@@ -1,6 +1,6 @@
 """`make sbom`: write the CycloneDX bill of materials.
 
-cyclonedx-bom lists the packages of `requirements.txt`; this script adds the vendored JavaScript, which no lock covers.
+cyclonedx-bom lists the packages of `requirements.lock`; this script adds the vendored JavaScript, which no lock covers.
 """
 
 import json
@@ -41,7 +41,7 @@ def _sha256(digest: str) -> dict[str, str]:
 def bill(root: Path = ROOT) -> str:
     """Return the document as JSON; the same repository always gives the same text."""
     options = ("--pyproject", "pyproject.toml", "--spec-version", "1.6", "--output-reproducible", "--no-validate")
-    command = [sys.executable, "-m", "cyclonedx_py", "requirements", *options, "requirements.txt"]
+    command = [sys.executable, "-m", "cyclonedx_py", "requirements", *options, "requirements.lock"]
     document = json.loads(subprocess.check_output(command, cwd=root))
     document["components"] += vendored((root / "deploy" / "vendored.sha256").read_text())
     return json.dumps(document, indent=1) + "\n"

@@ -44,7 +44,7 @@ _SUITE_ENTRIES = (
     *("celery_accounting", "celery_proof", "comun", "experimento", "log_manager", "monitor", "observatorio"),
     *("plataforma_de_mensajes", "receptor_de_callcenter", "locustfile.py", "test_monitor.py"),
     *("assets", "benchmarks", "deploy", "docs", "tests", "tools", "README*", "examples/README*", "CHANGELOG.md"),
-    *("LICENSE", "Makefile", "pyproject.toml", "requirements*.txt", ".importlinter"),
+    *("LICENSE", "Makefile", "pyproject.toml", "requirements*.txt", "requirements.lock", ".importlinter"),
 )
 
 

@@ -21,10 +21,12 @@ import yaml
 from comun.installation import ROOT
 from comun.messages import Role
 from experimento.__main__ import Commands
+from tests.support.packaging import git_repository
 from tests.support.waiting import free_port, missing, wait_until
 
 BIN = Path(sys.executable).parent
 IMAGE = "localhost/experimento-prueba"
+STUDENTS_LINES = "flask-cors\nFlask==3.0.0\n"  # the second is as from the `pip freeze` of an older project
 
 
 def composed(*words: str, folder: Path = ROOT, **variables: str) -> dict[str, Any]:
@@ -158,14 +160,21 @@ def test_kubernetes_takes_the_manifests_and_each_part_is_started(
 
 
 @pytest.fixture(scope="module")
-def in_image() -> Iterator[Callable[..., list[str]]]:
-    """The words that run something in a container of the image, as its own user."""
+def in_image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[..., list[str]]]:
+    """The words that run something in a container of the image, as its own user. It is built with STUDENTS_LINES."""
     if not all(map(shutil.which, ("buildah", "debootstrap"))):
         missing("hacen falta buildah y debootstrap (apt-get install buildah debootstrap)")
     os.environ |= {"STORAGE_DRIVER": "vfs", "BUILDAH_ISOLATION": "chroot"}
 
+    checkout = tmp_path_factory.mktemp("image")
+    git_repository(checkout)
+    with (checkout / "requirements.txt").open("a") as requirements:
+        requirements.write(STUDENTS_LINES)
+
     def buildah(*words: str) -> str:
-        return subprocess.run(["buildah", *words], cwd=ROOT, capture_output=True, text=True, check=True).stdout.strip()
+        done = subprocess.run(["buildah", *words], cwd=checkout, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
 
     base = buildah("from", "scratch")
     root = buildah("mount", base)
@@ -202,6 +211,14 @@ def test_the_image_starts_the_suite_as_a_user_who_cannot_write_into_the_program(
                 with suppress(psutil.NoSuchProcess):
                     if child.cmdline()[:4] == [*python, "up"]:
                         child.send_signal(signal.SIGINT)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1_800)
+def test_the_image_has_an_added_package_beside_the_locked_versions(in_image: Callable[..., list[str]]) -> None:
+    program = "import flask_cors, importlib.metadata; print(importlib.metadata.version('flask'))"
+    version = subprocess.check_output(in_image("venv/bin/python", "-c", program), text=True).strip()
+    assert f"\nflask=={version} " in (ROOT / "requirements.lock").read_text()
 
 
 def _answers(url: str) -> bool:

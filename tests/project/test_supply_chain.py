@@ -28,14 +28,14 @@ CODE = (
     "experimento",
     "celery_proof",
 )
-LOCKS = ("requirements", "requirements-dev")
+LOCKS = ("requirements.lock", "requirements-dev.txt")
 as_shipped = pytest.mark.extended  # in the gate, and not in `make test`, which must pass with a student's packages
 NEEDED_BY_HAND = {"locust"}  # the load of several machines; `locustfile.py` is for those who have it
 
 
 def list_pins(name: str) -> list[tuple[str, str]]:
     """Each package of a lock and its version; twice if the version depends on the Python."""
-    pins = re.findall(r"^([\w.-]+)(?:\[[\w,-]+\])?==(\S+)", (ROOT / f"{name}.txt").read_text(), re.MULTILINE)
+    pins = re.findall(r"^([\w.-]+)(?:\[[\w,-]+\])?==(\S+)", (ROOT / name).read_text(), re.MULTILINE)
     return [(canonicalize_name(package), version) for package, version in pins]
 
 
@@ -46,7 +46,7 @@ def locked(name: str) -> dict[str, str]:
 
 def extras(name: str) -> dict[str, set[str]]:
     """Each package of a lock and the extras with which it stands there."""
-    pins = re.findall(r"^([\w.-]+)(?:\[([\w,-]+)\])?==", (ROOT / f"{name}.txt").read_text(), re.MULTILINE)
+    pins = re.findall(r"^([\w.-]+)(?:\[([\w,-]+)\])?==", (ROOT / name).read_text(), re.MULTILINE)
     return {canonicalize_name(package): set(filter(None, named.split(","))) for package, named in pins}
 
 
@@ -63,7 +63,7 @@ def needs(package: str, with_extras: set[str]) -> list[Requirement]:
 def asked_for(name: str) -> list[Requirement]:
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text())
     lines = declared["project"]["dependencies"]
-    if name == "requirements-dev":
+    if name == "requirements-dev.txt":
         lines += declared["dependency-groups"]["dev"] + declared["project"]["optional-dependencies"]["chaos"]
     return [Requirement(line) for line in lines]
 
@@ -79,7 +79,7 @@ def imported() -> set[str]:
 @pytest.mark.parametrize("name", LOCKS)
 @as_shipped
 def test_every_line_of_a_lock_is_one_version_with_its_hashes(name: str) -> None:
-    text = re.sub(r"^ *#.*\n", "", (ROOT / f"{name}.txt").read_text(), flags=re.MULTILINE)
+    text = re.sub(r"^ *#.*\n", "", (ROOT / name).read_text(), flags=re.MULTILINE)
     entry = r"[\w.-]+(?:\[[\w,-]+\])?==\S+(?: ; [^\\\n]+)? \\\n(?: +--hash=sha256:[0-9a-f]{64}(?: \\)?\n)+"
     assert re.sub(entry, "", text).strip() == "--only-binary orjson"
 
@@ -109,19 +109,21 @@ def test_the_locks_of_the_tests_pin_what_their_groups_ask_for():
     groups = tomllib.loads((ROOT / "tests/locks/pyproject.toml").read_text())["dependency-groups"]
     assert groups.keys() - {path.stem for path in ROOT.glob("tests/locks/*.txt")} == {"application"}  # only included
     for name in groups.keys() - {"application"}:
-        pins = locked(f"tests/locks/{name}")
+        pins = locked(f"tests/locks/{name}.txt")
         for requirement in (Requirement(line) for line in groups[name] if isinstance(line, str)):
             assert pins[canonicalize_name(requirement.name)] in requirement.specifier, name
 
 
 @as_shipped
 def test_what_runs_and_what_tests_have_the_same_versions() -> None:
-    assert set(list_pins("requirements")) <= set(list_pins("requirements-dev"))
+    assert set(list_pins("requirements.lock")) <= set(list_pins("requirements-dev.txt"))
 
 
 @as_shipped
-def test_the_lock_that_survives_pip_freeze_is_a_copy_of_the_requirements() -> None:
-    assert (ROOT / "requirements.lock").read_text() == (ROOT / "requirements.txt").read_text()
+def test_the_requirements_are_the_locks_pins_with_their_markers_and_no_hashes() -> None:
+    pins = re.findall(r"^(\w.*) \\$", (ROOT / "requirements.lock").read_text(), re.MULTILINE)
+    lines = (ROOT / "requirements.txt").read_text().splitlines()
+    assert [line for line in lines if not line.startswith("#")] == ["--only-binary orjson", *pins]
 
 
 def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
@@ -131,7 +133,7 @@ def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
 
 @as_shipped
 def test_every_imported_distribution_is_declared() -> None:
-    known, pins = packages_distributions(), {canonicalize_name(each.name) for each in asked_for("requirements")}
+    known, pins = packages_distributions(), {canonicalize_name(each.name) for each in asked_for("requirements.lock")}
     names = imported() - NEEDED_BY_HAND - {"pydantic_core"}  # pydantic pins its own core
     assert names
     assert {name for name in names if not {canonicalize_name(each) for each in known.get(name, [])} & pins} == set()
@@ -174,9 +176,9 @@ def test_the_bill_of_materials_holds_every_package_and_vendored_file_and_is_alwa
     document = json.loads(bill)
     assert bill == sbom.bill()
     packages = [each for each in document["components"] if each["purl"].startswith("pkg:pypi/")]
-    assert sorted((each["name"], each["version"]) for each in packages) == sorted(list_pins("requirements"))
+    assert sorted((each["name"], each["version"]) for each in packages) == sorted(list_pins("requirements.lock"))
     hashes = [each["content"] for found in packages for each in found["externalReferences"][0]["hashes"]]
-    assert sorted(hashes) == sorted(re.findall(r"sha256:(\w{64})", (ROOT / "requirements.txt").read_text()))
+    assert sorted(hashes) == sorted(re.findall(r"sha256:(\w{64})", (ROOT / "requirements.lock").read_text()))
     assert {each["purl"] for each in document["components"]} >= {"pkg:npm/uplot@1.6.32", "pkg:npm/axe-core@4.14.2"}
 
 

@@ -165,7 +165,7 @@ def is_listening(port: int) -> bool:
 
 
 def _digest_requirements() -> str:
-    return hashlib.sha256((ROOT / "requirements.txt").read_bytes()).hexdigest()[:8]
+    return hashlib.sha256((ROOT / "requirements.lock").read_bytes()).hexdigest()[:8]
 
 
 def _install_once(name: str, *commands: list[str | Path]) -> None:
@@ -181,7 +181,7 @@ def _install_once(name: str, *commands: list[str | Path]) -> None:
 
 
 def _list_windows_pins() -> list[str]:
-    lines = (ROOT / "requirements.txt").read_text().splitlines()
+    lines = (ROOT / "requirements.lock").read_text().splitlines()
     requirements = [Requirement(line.removesuffix("\\")) for line in lines if line[:1].isalnum()]
     windows = {"sys_platform": "win32", "os_name": "nt", "platform_system": "Windows"}
     windows |= {"python_version": PYTHON_VERSION, "python_full_version": f"{PYTHON_VERSION}.0"}

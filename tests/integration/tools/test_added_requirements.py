@@ -1,4 +1,4 @@
-"""A user's lines in `requirements.txt`, with the real pip, on a local index that is the only source of its packages."""
+"""A user's lines in `requirements.txt`, with the real pip. All tests but the last use only a local index."""
 
 import re
 import shutil
@@ -12,6 +12,7 @@ import pytest
 
 from comun.installation import DISTRIBUTION, ROOT
 from tests.integration.tools.test_install_with_uv import publish_wheel
+from tests.support import packaging
 
 pytestmark = pytest.mark.extended
 ENTER = "from experimento import environment\nenvironment.enter(make=True)\nimport breaker\n"
@@ -29,8 +30,8 @@ def project(tmp_path):
         (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / "pyproject.toml").write_text(f'[project]\nname = "{DISTRIBUTION}"\ndependencies = ["parcel>=1.0,<3"]\n')
     index = tmp_path / "index"
-    (tmp_path / "requirements.txt").write_text(publish_wheel(index, "parcel", "parcel.py", "") + "    # via suite\n")
-    shutil.copy(tmp_path / "requirements.txt", tmp_path / "requirements.lock")
+    (tmp_path / "requirements.lock").write_text(publish_wheel(index, "parcel", "parcel.py", "") + "    # via suite\n")
+    (tmp_path / "requirements.txt").write_text("parcel==1.0\n")
     for version in ("0.5", "2.0"):
         publish_wheel(index, "parcel", "parcel.py", "", version)
     publish_wheel(index, "breaker", "breaker.py", "", requirement="parcel")
@@ -75,7 +76,9 @@ def test_an_added_line_is_installed_as_unverified_and_keeps_the_locked_versions(
 
 
 def test_the_shipped_kind_of_file_is_installed_without_a_word_about_verification(project):
-    assert "sin verificar" not in install(project).stdout
+    output = install(project).stdout
+    assert "sin verificar" not in output
+    assert "versiones fijadas" not in output
     assert list_installed(project) == ["parcel-1.0"]
 
 
@@ -126,12 +129,21 @@ def test_a_mistyped_name_fails_each_time_and_keeps_the_locked_packages(project):
     assert list_installed(project) == ["parcel-1.0"]
 
 
-def test_a_freeze_does_not_turn_off_the_check_of_the_hashes(project):
+@pytest.mark.parametrize("requirements", ["parcel==1.0\n", "breaker==1.0\nparcel==1.0\n"], ids=["shipped", "frozen"])
+def test_the_suites_own_packages_are_checked_against_the_hashes_of_the_lock(project, requirements):
     with (project / "index/parcel/parcel-1.0-py3-none-any.whl").open("ab") as wheel:
         wheel.write(b"\0")
-    (project / "requirements.txt").write_text("breaker==1.0\nparcel==1.0\n")
+    (project / "requirements.txt").write_text(requirements)
     assert "DO NOT MATCH THE HASHES" in install(project).stderr
     assert list_installed(project) == []
+
+
+def test_up_installs_nothing_into_a_venv_that_pip_filled_from_the_shipped_file(project: Path) -> None:
+    (project / "breaker.py").touch()
+    pip_install = ("-m", "pip", "install", "--index-url", (project / "index").as_uri(), "-r", "requirements.txt")
+    subprocess.run([project / "venv/bin/python", *pip_install], cwd=project, capture_output=True, check=True)
+    result = run_python(project, "-m", "experimento", "up")
+    assert (result.returncode, result.stderr) == (0, "")
 
 
 def test_up_installs_an_added_line_without_make_and_other_commands_install_nothing(project):
@@ -141,3 +153,13 @@ def test_up_installs_an_added_line_without_make_and_other_commands_install_nothi
     assert "No module named 'breaker'" in run_python(project, "-m", "experimento", "status").stderr
     result = run_python(project, "-m", "experimento", "--lang", "en", "up")
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.timeout(900)
+def test_plain_pip_installs_the_shipped_file_with_an_added_package(tmp_path: Path) -> None:
+    requirements = tmp_path / "requirements.txt"
+    requirements.write_text((ROOT / "requirements.txt").read_text() + "flask-cors\n")
+    python = tmp_path / "venv" / "bin" / "python"
+    packaging.run(sys.executable, "-m", "venv", tmp_path / "venv")
+    packaging.run(python, "-m", "pip", "install", "--no-compile", "-r", requirements)
+    packaging.run(python, "-c", "import flask_cors; from comun import dependencies; dependencies.require()", cwd=ROOT)

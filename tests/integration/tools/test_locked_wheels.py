@@ -18,7 +18,7 @@ pytestmark = [
 def resolve_wheels(folder, version, platform):
     command = [sys.executable, "-m", "uv", "pip", "install", "--dry-run", "--no-deps", "--only-binary=:all:"]
     command += ["--target", folder, "--python-version", version, "--python-platform", platform]
-    command += ["-r", ROOT / "requirements.txt"]
+    command += ["-r", ROOT / "requirements.lock"]
     environment = {**os.environ, "MACOSX_DEPLOYMENT_TARGET": "15.0"}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
