@@ -6,7 +6,7 @@ COPY requirements.lock .
 RUN python3 -m venv venv && venv/bin/pip install --no-cache-dir --disable-pip-version-check --require-hashes -r requirements.lock
 # Then the packages that a user has added to requirements.txt, by the same rules as under `make run`.
 COPY comun comun
-COPY experimento/bootstrap.py experimento/pythons.py experimento/
+COPY experimento/bootstrap.py experimento/
 COPY celery_accounting celery_accounting
 COPY requirements.txt .
 RUN venv/bin/python -m experimento.bootstrap requirements.txt --added-only

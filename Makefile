@@ -129,7 +129,7 @@ define install
 	$(1) --uv="$(UV)" $(if $(PYTHON_ARGUMENT),--refuse-other-venv) --python $(PYTHON); }; \
 	try $(or $(PYTHON),python3); try $(BIN)/python; \
 	IFS=:; for folder in $$PATH; do for program in "$$folder"/python3 "$$folder"/python3.?? "$$folder"/python; do try "$$program"; done; done; \
-	echo "$(call say,Hace falta Python 3.14 o 3.15$(,) y no hay ninguno en PATH.,Python 3.14 or 3.15 is needed$(,) and there is none on PATH.)" >&2; exit 1
+	echo "$(call say,Hace falta Python 3.14 o 3.15$(,) y no hay ninguno en PATH.,Python 3.14 or 3.15 is needed$(,) and there is none on PATH.) https://www.python.org/downloads/" >&2; exit 1
 endef
 
 # The stamps record which lock files venv/ has; the installer runs again only when one has changed.

@@ -15,6 +15,10 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, TextIO
 
+from comun import dependencies
+
+dependencies.refuse_old_python()
+
 import click
 import gevent
 import geventhttpclient.client

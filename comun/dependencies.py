@@ -1,22 +1,29 @@
-"""Detect a stale environment before an import fails: compare the installed packages with the declared ones."""
+"""Detect an old Python or stale packages before an import fails.
+
+Every entry point calls `require` first, so this module must work on an old Python with only the standard library.
+"""
 
 import re
 import sys
 from functools import lru_cache
 from importlib import metadata
 from pathlib import Path
+from typing import NoReturn
 
 from comun.i18n.language import _, use_session_language
 from comun.installation import DISTRIBUTION, IS_INSTALLED, LOCK, ROOT, VENV, VENV_PYTHON, install_command
+from comun.pythons import OLDEST, explain_with_remedy, inspect_python
 
 UNAVAILABLE = 69  # exit code, as in `experimento.exits`
 
 
 def require() -> None:
-    """Exit with the command that reinstalls the dependencies, if one is missing or too old."""
+    """Exit with the remedy if this Python is too old, or if a dependency is missing or too old."""
+    refuse_old_python()
     stale = find_stale_packages()
     if not stale:
         return
+    _refuse_unsupported_python()  # there, the advice to reinstall would not work
     pip_arguments = stale.values() if IS_INSTALLED else ("-r", str(LOCK))
     with use_session_language():
         text = _(
@@ -26,8 +33,28 @@ def require() -> None:
         )
         if not IS_INSTALLED and Path(sys.prefix).resolve() != VENV.resolve():  # an editor may choose any Python
             text += "\n" + _advise_venv()
+    abort(text)
+
+
+def refuse_old_python() -> None:
+    """Exit with the remedy if this Python cannot even parse the suite's modules."""
+    if sys.version_info < OLDEST:
+        _refuse_unsupported_python()
+
+
+def abort(text: str) -> NoReturn:
+    """Print why the environment cannot run the suite, and exit with UNAVAILABLE."""
     sys.stderr.write(text + "\n")
     sys.exit(UNAVAILABLE)
+
+
+def _refuse_unsupported_python() -> None:
+    """This starts processes, so call it only once something is known to be wrong."""
+    python = inspect_python(sys.executable)
+    with use_session_language():
+        refusal = explain_with_remedy(python) if python else None
+    if refusal:
+        abort(refusal)
 
 
 def _advise_venv() -> str:

@@ -1,4 +1,9 @@
-"""Make child processes exit on SIGTERM during start-up, and when their parent dies."""
+"""Make child processes exit on SIGTERM during start-up, and when their parent dies.
+
+The monitor imports this module before it refuses an old Python, so it must load on one.
+"""
+
+from __future__ import annotations
 
 import ctypes
 import multiprocessing

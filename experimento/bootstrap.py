@@ -20,9 +20,17 @@ from pathlib import Path
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.installation import LOCK, ROOT, VENV, VENV_PYTHON
+from comun.pythons import (
+    OLDEST,
+    Python,
+    advise_download,
+    explain_unsupported,
+    explain_with_remedy,
+    find_pythons,
+    inspect_python,
+)
 from comun.requirements_file import SplitRequirements, drop_version, is_frozen, split_requirements
 from comun.secrets import mask
-from experimento.pythons import Python, explain_unsupported, find_pythons, inspect_python
 
 PYTHON = VENV_PYTHON
 REQUIREMENTS = "requirements.txt"
@@ -125,7 +133,8 @@ def _should_keep_venv(python: Python, uv: str) -> bool:
 def _require_python(command: Sequence[str]) -> Python:
     python = inspect_python(*command)
     if not python:
-        raise InstallationError(_("Hace falta Python 3.14 o 3.15, y {name} no está.", name=" ".join(command)))
+        problem = _("Hace falta Python 3.14 o 3.15, y {name} no está.", name=" ".join(command))
+        raise InstallationError(f"{problem}\n{advise_download()}")
     return python
 
 
@@ -139,6 +148,8 @@ def _refuse_other_venv(command: Sequence[str]) -> None:
 
 
 def _update_venv(python: Python, lock: str, uv: str) -> None:
+    if python.series < OLDEST:  # the packages might install, but the suite would not start
+        raise InstallationError(explain_with_remedy(python))
     obstacle = explain_unsupported(python)
     try:
         _install_lock(python, lock, uv, may_compile=not obstacle)
@@ -167,7 +178,8 @@ def _create_with_first_usable(pythons: Iterable[Python], lock: str, uv: str) -> 
         else:
             return
     if not lacking_wheels:
-        raise InstallationError(_("Instale lo que falta, o elija otro Python: make PYTHON=python3.14 …"))
+        remedy = _("Instale lo que falta, o elija otro Python: make PYTHON=python3.14 …")
+        raise InstallationError(f"{remedy}\n{advise_download()}")
     _create_venv(lacking_wheels[0], lock, uv, may_compile=True)
 
 

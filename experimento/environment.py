@@ -17,12 +17,12 @@ from pathlib import Path
 from typing import Any
 
 from comun import dependencies
-from comun.dependencies import UNAVAILABLE
+from comun.dependencies import abort
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.installation import IS_INSTALLED, ROOT, VENV
+from comun.pythons import OLDEST
 from experimento.bootstrap import PYTHON, InstallationError, has_pending_entries, is_venv_unfinished, prepare_venv
-from experimento.pythons import OLDEST, explain_unsupported, inspect_python
 
 NEEDED = ("celery", "click", "granian")  # check several: a system Python may well have one of them
 _ASCII_SIGNS = str.maketrans(
@@ -49,14 +49,13 @@ def enter(make: bool = False) -> None:
     if make and sys.argv[1:2] == ["up"] and not is_other_environment and has_pending_entries():
         _prepare_venv()  # as `make run` would; Windows has no make
     if is_other_environment or Path(sys.prefix) == VENV:
-        if sys.version_info < OLDEST or dependencies.find_stale_packages():
-            _refuse_unsupported_python()  # there, the advice to reinstall would not work
         dependencies.require()
         return
     if make and is_venv_unfinished():
         _prepare_venv()
     if not PYTHON.exists():
-        _abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
+        dependencies.refuse_old_python()
+        abort(_("Faltan los paquetes del proyecto. Antes, una vez: make run (o python -m experimento up)."))
     spec = sys.modules["__main__"].__spec__  # set when run as `python -m package`
     command = [str(PYTHON), *(["-m", spec.parent] if spec else sys.argv[:1]), *sys.argv[1:]]
     if os.name == "nt":  # on Windows, exec returns to the shell before the program has finished
@@ -93,24 +92,12 @@ def _is_usable() -> bool:
     return not (PYTHON.exists() and dependencies.find_stale_packages())
 
 
-def _refuse_unsupported_python() -> None:
-    python = inspect_python(sys.executable)
-    obstacle = explain_unsupported(python) if python else None
-    if obstacle:
-        _abort(obstacle)
-
-
 def _prepare_venv() -> None:
     try:
         with redirect_stdout(sys.stderr):  # the command's own output may be JSON
             prepare_venv()
     except InstallationError as exc:
-        _abort(str(exc))
-
-
-def _abort(text: str) -> None:
-    print(text, file=sys.stderr)
-    sys.exit(UNAVAILABLE)
+        abort(str(exc))
 
 
 def link_checkout() -> None:

@@ -14,8 +14,8 @@ from comun.installation import ROOT
 
 ENTER = "from experimento import environment\nenvironment.enter({})\nimport click\nprint('con click')\n"
 FIRST_SHARED_MODULES = ("installation.py", "quoting.py", "dependencies.py", "secrets.py")
-FIRST_SHARED_MODULES += ("requirements_file.py",)
-FIRST_MODULES = ("bootstrap.py", "environment.py", "pythons.py")
+FIRST_SHARED_MODULES += ("requirements_file.py", "pythons.py")
+FIRST_MODULES = ("bootstrap.py", "environment.py")
 
 
 @pytest.fixture
@@ -114,7 +114,7 @@ def test_ctrl_c_during_the_installation_leaves_no_partial_environment(project):
 
 
 def test_an_older_python_can_read_what_tells_it_so() -> None:
-    first = ("test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py")
+    first = ("test_monitor.py", "experimento/__main__.py", "comun/i18n/language.py", "comun/signals.py")
     first += tuple(f"experimento/{module}" for module in FIRST_MODULES)
     for name in (*first, *(f"comun/{module}" for module in FIRST_SHARED_MODULES)):
         ast.parse((ROOT / name).read_text(), feature_version=(3, 8))

@@ -12,7 +12,8 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from experimento import bootstrap, pythons
+from comun import pythons
+from experimento import bootstrap
 from tests.areas import list_source_files
 from tools import sbom
 

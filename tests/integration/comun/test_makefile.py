@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from comun import pythons
 from comun.installation import ROOT
-from experimento import pythons
 from tests.support.waiting import missing
 
 FAKE = """#!/bin/sh
@@ -42,6 +42,7 @@ def project(tmp_path: Path) -> Path:
     shutil.copy(ROOT / "comun" / "installation.py", tmp_path / "comun")
     for name in (
         "__init__.py",
+        "pythons.py",
         "quoting.py",
         "requirements_file.py",
         "secrets.py",

@@ -21,7 +21,7 @@ ENTER = "from experimento import environment\nenvironment.enter(make=True)\nimpo
 @pytest.fixture
 def project(tmp_path):
     """A checkout that locks `parcel` 1.0. Its index also has `parcel` 2.0, and `breaker`, which needs any `parcel`."""
-    for name in ("bootstrap.py", "environment.py", "pythons.py"):
+    for name in ("bootstrap.py", "environment.py"):
         (tmp_path / "experimento").mkdir(exist_ok=True)
         shutil.copy(ROOT / "experimento" / name, tmp_path / "experimento")
     (tmp_path / "experimento/__main__.py").write_text(ENTER)

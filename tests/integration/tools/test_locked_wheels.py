@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from comun.installation import ROOT
-from experimento.pythons import NEWEST, OLDEST, Python, explain_unsupported
+from comun.pythons import NEWEST, OLDEST, Python, explain_unsupported
 
 pytestmark = [
     pytest.mark.extended,

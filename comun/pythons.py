@@ -1,4 +1,4 @@
-"""Find the Pythons of this machine, and say why one cannot run the suite.
+"""Find the Pythons of this machine, say why one cannot run the suite, and how to get one that can.
 
 This module runs before the dependencies are installed, so it must work on an old Python with only the standard library.
 """
@@ -16,6 +16,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from comun.i18n.language import _
+from comun.installation import VENV, VENV_PYTHON, shell_join
+from comun.quoting import quote_program
 
 # As `requires-python` in pyproject.toml.
 OLDEST = (3, 14)
@@ -101,6 +103,43 @@ def explain_unsupported(python: Python) -> str | None:
             glibc=python.glibc,
         )
     return None
+
+
+def explain_with_remedy(python: Python) -> str | None:
+    """Return why a Python cannot run the suite, and the steps that lead to one that can; None if it is supported."""
+    obstacle = explain_unsupported(python)
+    return f"{obstacle}\n{_advise_replacement()}" if obstacle else None
+
+
+def advise_download() -> str:
+    """Return where to get a supported Python. python.org has no builds for Linux."""
+    return _(
+        "Si no tiene Python 3.14, descárguelo de https://www.python.org/downloads/\n"
+        "En Linux, instale uv (https://docs.astral.sh/uv/) y ejecute: uv python install 3.14"
+    )
+
+
+def _advise_replacement() -> str:
+    """The steps depend on `venv/`, which may be missing, have the wrong Python, or only need to be activated."""
+    venv_python = inspect_python(str(VENV_PYTHON))
+    if venv_python and not explain_unsupported(venv_python):
+        text = _("El venv/ del proyecto tiene Python {version}. Actívelo con: {command}")
+        return text.format(version=venv_python.version, command=_format_activation())
+
+    # The command that the user typed would start the wrong Python again, or the one that was deleted.
+    start = "py -3.14 -m experimento up" if sys.platform == "win32" else "make run"
+    if venv_python:
+        text = _("Borre venv/, que tiene Python {version}. Para crearlo de nuevo, en la raíz del proyecto: {command}")
+        next_step = text.format(version=venv_python.version, command=start)
+    else:
+        next_step = _("Para crear venv/ con los paquetes, en la raíz del proyecto: {command}", command=start)
+    return f"{advise_download()}\n{next_step}"
+
+
+def _format_activation() -> str:
+    if sys.platform == "win32":
+        return quote_program(str(VENV / "Scripts" / "activate"))
+    return shell_join("source", str(VENV / "bin" / "activate"))
 
 
 def _list_programs_on_path() -> list[str]:
