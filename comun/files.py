@@ -92,8 +92,13 @@ def read_state(path: Path) -> Any:
 
 def move_aside(path: Path) -> Path:
     """Rename a file to the first free `NAME.ajeno-N`, and return that. Raises OSError."""
-    names = (path.with_name(f"{path.name}.ajeno-{number}") for number in itertools.count(1))
-    return path.rename(next(name for name in names if not name.exists()))
+    return path.rename(find_free_name(path.with_name(f"{path.name}.ajeno")))
+
+
+def find_free_name(path: Path) -> Path:
+    """Return the first `PATH-N` that does not exist."""
+    names = (path.with_name(f"{path.name}-{number}") for number in itertools.count(1))
+    return next(name for name in names if not name.exists())
 
 
 def sync_file(file: BinaryIO) -> None:

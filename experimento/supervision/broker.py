@@ -283,9 +283,14 @@ def _find_wheel_binary() -> str | None:
 
 
 def _is_recent(binary: str) -> bool:
+    return read_version(binary) >= MIN_VERSION
+
+
+def read_version(binary: str) -> tuple[int, int]:
+    """Return a server's major and minor version; (0, 0) if it does not give one."""
     try:
         output = subprocess.run([binary, "--version"], capture_output=True, text=True, timeout=10, check=False).stdout
     except OSError, ValueError, subprocess.TimeoutExpired:
-        return False  # missing, built for another architecture, or not executable
+        return 0, 0  # missing, built for another architecture, or not executable
     version = re.search(r"\bv=(\d+)\.(\d+)", output)
-    return version is not None and (int(version[1]), int(version[2])) >= MIN_VERSION
+    return (int(version[1]), int(version[2])) if version else (0, 0)

@@ -41,6 +41,7 @@ class Child:
         self.failure = ""  # the end of its output, if its last start ended before it was ready
         self.progress: Progress | None = None
         self._voice = console.voice(spec.name, is_service=spec.is_service)
+        self._say = console.say
         self.log_path = self._voice.file.path
         self._lock = lock
         self._nursery = nursery
@@ -75,6 +76,7 @@ class Child:
 
     async def start(self) -> None:
         """Start the process. Must run in the main thread: the parent-death signal is tied to the starting thread."""
+        has_failed_to_start = self.restarts >= 0 and self.ready_at is None
         self.restarts += 1
         self.ready_at = None
         self.ready.clear()
@@ -83,6 +85,8 @@ class Child:
         self.retry.clear()
         self._voice.last.clear()
         self._pipe_ends.clear()
+        if self.spec.repair and (notice := await asyncio.to_thread(self.spec.repair, has_failed_to_start)):
+            self._say(notice)
         with ExitStack() as write_ends:
             # Use our own pipes. With asyncio's, Python 3.11 reports the exit only after they are closed.
             output = write_ends.enter_context(self._open_pipe(self._make_output_reader(), self._voice.end))

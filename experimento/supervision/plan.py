@@ -3,6 +3,7 @@
 import signal
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +13,7 @@ from comun.installation import IS_INSTALLED, ROOT, python_command, shell_join, s
 from comun.messages import Role
 from comun.signals import EXIT_TIMEOUT
 from experimento.supervision.broker import Broker, resolve_host
+from experimento.supervision.broker_repair import STRICT_LOADING, repair_files
 from experimento.supervision.probes import Probes
 
 BROKER, LOGS, WORKERS, BEAT, API = range(5)  # stages: the broker starts first, then the rest; shutdown is in reverse
@@ -89,6 +91,8 @@ class ChildSpec:
     replan: Callable[[], ChildSpec] | None = None  # gives the spec for each start, if that depends on the code
     server_processes: int = 0  # of the API
     notice: str = ""  # said at a start, unless the previous start had it too
+    # Called before each start, with whether the previous one failed. Returns a message or "". Raises OSError.
+    repair: Callable[[bool], str] | None = field(default=None, compare=False)
 
     @property
     def role(self) -> str:
@@ -146,7 +150,11 @@ def plan_processes(
 
 def build_broker_spec(broker: Broker, probes: Probes) -> ChildSpec:
     """Return the spec of the embedded broker."""
-    return ChildSpec("broker", broker.argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False)
+    argv = (*broker.argv, *STRICT_LOADING)
+    repair = partial(repair_files, broker)
+    return ChildSpec(
+        "broker", argv, BROKER, probes.broker_answers, orphaned=signal.SIGTERM, reloads=False, repair=repair
+    )
 
 
 def _build_worker_spec(role: Role, probes: Probes, number: int, service_queues: Collection[str]) -> ChildSpec:

@@ -2,9 +2,11 @@
 
 import itertools
 import json
+import os
 import random
 import signal
 import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -19,12 +21,14 @@ from comun.messages import Status
 from comun.store.intake_files import read_saved_ids
 from experimento.exits import Exit
 from experimento.runs.trails import read_ledger_trails
-from experimento.supervision.broker import find_binary
+from experimento.supervision.broker import find_binary, prepare
 from experimento.supervision.probes import Probes
+from tests.support.broker_process import BrokerProcess
 from tests.support.power_cut import Disk
 from tests.support.waiting import free_port, wait_until
 
 QUICK = {"MONITOR_RESEND_GRACE": "0.5"}
+REPAIRED = "los archivos del broker estaban dañados"
 
 
 class PlainRedis:
@@ -133,18 +137,19 @@ def test_power_cuts_under_load_lose_and_repeat_nothing(launch_suite, tmp_path, s
     folders = {"VAR_DIR": str(disk.path / "var"), "LOGS_DIR": str(disk.path)}
     variables = {**disk.environment, **folders, **QUICK, "LOGS_MAX_SIZE": "100kB"}
     survivors = [
-        lambda path: False,
-        lambda path: path.name in (LOGS, ANSWERS),  # lines that the ledger does not know
-        lambda path: draw.random() < 0.5,
+        {},
+        {"keeps_unsynced": lambda path: path.name in (LOGS, ANSWERS)},  # lines that the ledger does not know
+        {"ends_in_zeros": lambda path: True},
+        {"keeps_unsynced": lambda path: draw.random() < 0.5, "ends_in_zeros": lambda path: draw.random() < 0.5},
     ]
     accepted = []
-    for keeps_unsynced in survivors:
+    for what_survives in survivors:
         suite = launch_suite(**variables).wait_ready(timeout=120)
         with loading(suite) as new_ids:
             wait_for_more(new_ids, draw.randint(20, 400))
             kill_at_once(suite)
         accepted += new_ids
-        disk.roll_back(keeps_unsynced)
+        disk.roll_back(**what_survives)
     assert_each_has_one_line(launch_suite(**variables).wait_ready(timeout=120), accepted)
 
 
@@ -160,6 +165,94 @@ def test_a_power_cut_keeps_the_history_of_the_embedded_broker(launch_suite, tmp_
     kill_at_once(suite)
     disk.roll_back()
     assert assert_each_has_one_line(launch_suite(**variables).wait_ready(timeout=120), accepted) == 40
+
+
+def find_newest_file(var_dir):
+    """Return the append-only file that the embedded broker writes to."""
+    folder = var_dir / "broker"
+    return max(folder.glob("appendonlydir/*.incr.aof"), default=folder / "appendonly.aof")
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(lambda content: content + bytes(600), id="zeros at the end"),
+        pytest.param(lambda content: content[:200] + bytes(600) + content[800:], id="zeros that only the server finds"),
+    ],
+)
+def test_up_repairs_the_brokers_files_and_answers_the_checks_that_waited(launch_suite, tmp_path, damage):
+    variables = {"VAR_DIR": str(tmp_path / "var"), "LOGS_DIR": str(tmp_path), **QUICK}
+    suite = launch_suite(**variables).wait_ready()
+    for name in ("platform", "logs"):
+        psutil.Process(suite.pid(name)).suspend()
+    accepted = [ask(suite) for _ in range(30)]
+    kill_at_once(suite)
+    newest = find_newest_file(suite.var_dir)
+    damaged = damage(newest.read_bytes())
+    newest.write_bytes(damaged)
+
+    suite = launch_suite(**variables).wait_ready()
+    assert_each_has_one_line(suite, accepted)
+    assert suite.output().count(REPAIRED) == 1
+    assert (suite.var_dir / "broker" / "damaged-1" / newest.name).read_bytes() == damaged
+    assert suite.interrupt() == Exit.MET
+    assert REPAIRED not in launch_suite(**variables).wait_ready().output()
+
+
+@pytest.mark.parametrize("pattern", ["*.base.rdb", "*"])
+def test_checks_that_waited_in_a_truncated_snapshot_are_answered(launch_suite, tmp_path, pattern):
+    variables = {"VAR_DIR": str(tmp_path / "var"), "LOGS_DIR": str(tmp_path), **QUICK}
+    suite = launch_suite(**variables).wait_ready()
+    for name in ("platform", "logs"):
+        psutil.Process(suite.pid(name)).suspend()
+    accepted = [ask(suite) for _ in range(15)]
+    client = suite.store()
+    client.bgrewriteaof()
+    wait_until(lambda: not client.info("persistence")["aof_rewrite_in_progress"], 30)
+    accepted += [ask(suite) for _ in range(15)]
+    kill_at_once(suite)
+    for path in [*suite.var_dir.glob(f"broker/appendonlydir/{pattern}")] or [find_newest_file(suite.var_dir)]:
+        os.truncate(path, path.stat().st_size // 2)
+
+    suite = launch_suite(**variables).wait_ready()
+    assert_each_has_one_line(suite, accepted)
+    assert suite.output().count(REPAIRED) == 1
+
+
+def test_a_broker_that_dies_under_up_is_repaired_before_its_restart(launch_suite):
+    suite = launch_suite(**QUICK).wait_ready()
+    accepted = [ask(suite) for _ in range(10)]
+    broker = psutil.Process(suite.pid("broker"))
+    broker.suspend()
+    wait_until(lambda: broker.status() == psutil.STATUS_STOPPED, 20)
+    with find_newest_file(suite.var_dir).open("ab") as file:
+        file.write(bytes(600))
+    broker.kill()
+
+    wait_until(lambda: "«broker» vuelve a estar listo" in suite.output(), 60)
+    assert_each_has_one_line(suite, [*accepted, ask(suite)])
+    assert suite.output().count(REPAIRED) == 1
+
+
+def test_the_broker_command_repairs_a_file_that_was_cut_between_two_lines_of_a_command(tmp_path):
+    server = BrokerProcess(prepare(tmp_path))
+    server.start()
+    server.client.set("whole", "yes")
+    server.client.set("cut", "yes")
+    server.kill()
+    newest = find_newest_file(tmp_path)
+    newest.write_bytes(newest.read_bytes().removesuffix(b"yes\r\n"))
+
+    console = tmp_path / "console.txt"
+    argv = [sys.executable, "-m", "experimento", "broker"]
+    variables = {"VAR_DIR": str(tmp_path), "BROKER_URL": server.url}
+    with console.open("wb") as output, subprocess.Popen(argv, env=os.environ | variables, stdout=output) as command:
+        try:
+            wait_until(lambda: "El broker está listo" in console.read_text(), 60)
+            assert server.client.mget("whole", "cut") == ["yes", None]
+        finally:
+            command.terminate()
+    assert console.read_text().count(REPAIRED) == 1
 
 
 def test_two_apis_lose_nothing_however_a_plain_redis_forgets(plain_redis, launch_suite):
