@@ -26,8 +26,10 @@ x-part: &part
 services:
   broker: # reachable only from this project's network
     image: valkey/valkey:9-alpine
-    command: [valkey-server, --appendonly, "yes", --appendfsync, "no", --save, "", --maxmemory-policy, noeviction]
-    volumes: ["broker:/data"]
+    # The script repairs what a power cut damaged. The image's own entry point then gives up root.
+    command: [sh, /repair-broker.sh, docker-entrypoint.sh,
+      valkey-server, --appendonly, "yes", --appendfsync, "no", --save, "", --maxmemory-policy, noeviction]
+    volumes: ["broker:/data", "./deploy/kubernetes/repair-broker.sh:/repair-broker.sh:ro,z"]
     healthcheck: {test: [CMD, valkey-cli, ping], interval: 5s}
     restart: unless-stopped
 

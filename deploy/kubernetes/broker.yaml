@@ -19,8 +19,9 @@ spec:
       containers:
         - name: valkey
           image: valkey/valkey:9-alpine
-          command: [valkey-server, --requirepass, $(BROKER_PASSWORD), --appendonly, "yes", --appendfsync, "no"]
-          args: [--save, "", --maxmemory-policy, noeviction]
+          command: [sh, /suite/repair-broker.sh, valkey-server] # the script repairs what a power cut damaged
+          args: [--requirepass, $(BROKER_PASSWORD), --appendonly, "yes", --appendfsync, "no",
+            --save, "", --maxmemory-policy, noeviction]
           env:
             - name: BROKER_PASSWORD
               valueFrom: {secretKeyRef: {name: experimento, key: broker}}
@@ -33,7 +34,8 @@ spec:
             requests: {cpu: 100m, memory: 64Mi}
             limits: {memory: 512Mi}
           readinessProbe: {tcpSocket: {port: redis}, periodSeconds: 5}
-          volumeMounts: [{name: data, mountPath: /data}]
+          volumeMounts: [{name: data, mountPath: /data}, {name: repair, mountPath: /suite, readOnly: true}]
+      volumes: [{name: repair, configMap: {name: broker-repair}}]
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

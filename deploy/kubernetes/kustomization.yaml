@@ -7,6 +7,8 @@ labels:
     includeSelectors: true
     includeTemplates: true
 resources: [broker.yaml, api.yaml, logs.yaml, workers.yaml, network.yaml]
+configMapGenerator:
+  - {name: broker-repair, files: [repair-broker.sh]}
 images:
   - name: suite # the image of this repository's Dockerfile
     newName: experimento-de-disponibilidad

@@ -52,6 +52,22 @@ def test_compose_starts_each_part_and_lets_only_this_machine_in() -> None:
     assert {port["host_ip"] for port in published} == {"127.0.0.1"}
 
 
+def test_the_broker_of_compose_and_of_kubernetes_starts_through_the_repair_script():
+    script = ROOT / "deploy" / "kubernetes" / "repair-broker.sh"
+    broker = composed()["broker"]
+    sources = {volume["target"]: volume["source"] for volume in broker["volumes"]}
+    assert sources[broker["command"][1]] == str(script)
+
+    manifests = subprocess.check_output([BIN / "kubectl", "kustomize", script.parent])
+    objects = {(each["kind"], each["metadata"]["name"]): each for each in yaml.safe_load_all(manifests)}
+    pod = objects["StatefulSet", "broker"]["spec"]["template"]["spec"]
+    (volume,) = pod["volumes"]
+    (container,) = pod["containers"]
+    folders = {mount["name"]: mount["mountPath"] for mount in container["volumeMounts"]}
+    assert container["command"][1] == f"{folders[volume['name']]}/{script.name}"
+    assert objects["ConfigMap", volume["configMap"]["name"]]["data"][script.name] == script.read_text()
+
+
 def test_compose_builds_the_image_once_and_never_pulls_it():
     parts = [service for service in composed("--profile", "*").values() if service["image"].startswith("experimento")]
     assert len([part for part in parts if "build" in part]) == 1
@@ -147,7 +163,7 @@ def test_kubernetes_takes_the_manifests_and_each_part_is_started(
     )
     assert checked.returncode == 0, checked.stdout + checked.stderr
     assert "WARN" not in checked.stdout + checked.stderr
-    pods = [each["spec"]["template"]["spec"] for each in objects if "template" in each["spec"]]
+    pods = [each["spec"]["template"]["spec"] for each in objects if "template" in each.get("spec", ())]
     containers = [container for pod in pods for container in pod["containers"]]
     assert all(pod["securityContext"]["runAsNonRoot"] for pod in pods)
     assert all(container["securityContext"]["readOnlyRootFilesystem"] for container in containers)
