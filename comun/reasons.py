@@ -28,6 +28,7 @@ UNKNOWN_HOST = N_("nombre de equipo desconocido")
 DAMAGED = N_("el archivo está dañado")
 LOCKED = N_("otro programa lo tiene bloqueado")
 DURING_LOOKUP = "cancelled during a DNS lookup"  # a note on a CancelledError
+_UNKNOWN_ISSUER_CODES = (2, 18, 19, 20, 21)  # OpenSSL's X509_V_ERR_… for a self-signed or unknown issuer
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS
 
@@ -37,14 +38,33 @@ def is_exhausted(exc: BaseException) -> bool:
     return isinstance(exc, OSError) and exc.errno in _EXHAUSTED
 
 
+def find_os_error(exc: BaseException) -> OSError | None:
+    """Return the outermost OSError among an exception and those that led to it."""
+    cause: BaseException | None = exc
+    while cause is not None and not isinstance(cause, OSError):
+        cause = cause.__cause__ or cause.__context__
+    return cause
+
+
+def is_unknown_issuer(exc: BaseException) -> bool:
+    """Tell whether trusting another authority would cure an error. It would not cure a wrong name or a past date."""
+    return getattr(exc, "verify_code", None) in _UNKNOWN_ISSUER_CODES
+
+
 def reason(exc: OSError) -> str:
     """Return the cause of an OSError in the current language, without the path or address."""
     if isinstance(exc, socket.gaierror):
         return _(UNKNOWN_HOST)
     if isinstance(exc, ssl.SSLError):  # its errno is not an operating system code
-        return _("fallo de TLS ({why})", why=getattr(exc, "reason", None) or exc.strerror or exc)
+        return _describe_tls_error(exc)
     text = WORDS.get(exc.errno or 0)
     return _(text) if text else exc.strerror or str(exc)
+
+
+def _describe_tls_error(exc: ssl.SSLError) -> str:
+    detail = getattr(exc, "verify_message", "").rstrip(".") or getattr(exc, "reason", None) or exc.strerror or exc
+    line = _("fallo de TLS ({why})", why=detail)
+    return _("{line}; una autoridad propia va en SSL_CERT_FILE", line=line) if is_unknown_issuer(exc) else line
 
 
 def describe_error(exc: OSError) -> str:

@@ -14,9 +14,14 @@ from kombu.transport.redis import SentinelChannel
 from kombu.utils.url import parse_ssl_cert_reqs
 from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
+from comun import amqp_tls
 from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from comun.store import tls as redis_tls
+
+amqp_tls.share_contexts()
+redis_tls.share_contexts()
 
 REDIS = ("redis://", "rediss://", "unix://", "redis+socket://", "socket://", "sentinel://")
 RABBITMQ = ("amqp://", "amqps://", "pyamqp://", "librabbitmq://")
@@ -87,6 +92,7 @@ class BrokerAddress:
         """Build a connection, splitting the URL query into kombu parameters, transport options and TLS settings."""
         options = dict(self.options)
         tls = dict(self.tls) if isinstance(self.tls, Mapping) else {}
+        has_tls_sentinels = False
         kombu_urls = []
         for url in urls:
             scheme, _slashes, rest = url.partition("://")
@@ -97,7 +103,10 @@ class BrokerAddress:
             for name, value in parse_qsl(query):
                 if name.startswith("ssl_"):
                     tls[name] = value
-                elif name in ("sentinel_username", "sentinel_password"):  # the suite's own syntax
+                elif (scheme, name, value) == ("sentinel", "tls", "true"):  # the suite's own syntax
+                    has_tls_sentinels = True
+                    tls.setdefault("ssl_cert_reqs", ssl.CERT_REQUIRED)
+                elif name in ("sentinel_username", "sentinel_password"):  # likewise
                     options["sentinel_kwargs"] = {name.partition("_")[2]: value, **options.get("sentinel_kwargs", {})}
                 elif name in _KOMBU_QUERY or (self.is_redis and name in _REDIS_PY_QUERY):
                     kombu_query[_REDIS_PY_QUERY.get(name, name)] = value
@@ -113,8 +122,9 @@ class BrokerAddress:
         options |= dict.fromkeys(timeouts, timeout)
         if self.url.startswith("sentinel://"):
             options.setdefault("master_name", _DEFAULT_MASTER)
-            options["sentinel_kwargs"] = {**dict.fromkeys(timeouts, timeout), **options.get("sentinel_kwargs", {})}
-            options["sentinel_kwargs"].setdefault("retry", None)
+            sentinel_tls = {"ssl": True, **dict(self._convert_tls(tls))} if has_tls_sentinels else {}
+            defaults = {**dict.fromkeys(timeouts, timeout), "retry": None, **sentinel_tls}
+            options["sentinel_kwargs"] = {**defaults, **options.get("sentinel_kwargs", {})}
         if self.is_redis and self.tls is True and not tls:
             tls["ssl_cert_reqs"] = ssl.CERT_NONE  # as kombu does for rediss:// without options
         return self._build_connection(kombu_urls, options, dict(self._convert_tls(tls)) or self.tls is True, timeout)

@@ -1,5 +1,6 @@
 """Connect to an application's broker through kombu, and translate the errors of its clients."""
 
+import re
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -23,6 +24,7 @@ from comun.text import clean
 
 TIMEOUT = 10.0  # seconds for a connection or a reply
 CLIENT_ERRORS = (redis.RedisError, AMQPError, KombuError, OSError)
+_REFUSED_CERTIFICATE = re.compile(r"certificate verify failed: (.+?) \(_ssl\.c")
 
 
 @contextmanager
@@ -33,6 +35,9 @@ def translate_errors() -> Iterator[None]:
             try:
                 yield
             except MasterNotFoundError as exc:
+                if refused := _REFUSED_CERTIFICATE.search(str(exc)):  # redis-py keeps only the text of each error
+                    why = _("fallo de TLS ({why})", why=refused[1].rstrip("."))
+                    raise StoreUnavailable(_("el broker no responde: {why}", why=why)) from exc
                 raise StoreUnavailable(
                     _("ningún centinela responde con ese primario; revise master_name y sentinel_kwargs")
                 ) from exc

@@ -13,7 +13,9 @@ from comun.inputs.variables import NEXT_URL
 from comun.secrets import MASK, mask_url
 
 _HOST = r"(?:[\w.-]+|\[[\da-fA-F:]+\])(?::\d{1,5})?"
-_OPTION = r"(?:primary=[\w.-]+|sentinel_(?:username|password)=[^&#@\s]+)"
+_OPTION = r"(?:primary=[\w.-]+|tls=true|(?:sentinel_username|sentinel_password|ssl_\w+)=[^&#@\s]+)"
+# What `amqps://` and a `rediss://` target take in their query. A Redis broker takes all of redis-py's.
+TLS_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "ssl_check_hostname")
 # Groups: login, hosts, database number and options. See https://valkey.io/topics/sentinel/
 SENTINELS = re.compile(rf"sentinel://([^/?#@]*@)?({_HOST}(?:,{_HOST})*)(/\d*)?(?:\?({_OPTION}(?:&{_OPTION})*))?")
 # A URL with an `@` after the `/`, `?` or `#` that ends its authority. That mark may belong to a password.
@@ -68,11 +70,18 @@ def broker(text: str) -> str:
     if not is_rabbitmq(text):
         return store(text)
     parts = _split(text)
-    if parts is None or parts.query or parts.fragment:
+    is_tls = text.startswith("amqps://")
+    if parts is None or parts.fragment or (parts.query and not (is_tls and has_only_tls_options(parts.query))):
         raise ValueError(
             add_login_hint(_("una dirección amqp://[usuario:contraseña@]servidor:puerto/anfitrión-virtual"), text)
         )
     return text
+
+
+def has_only_tls_options(query: str) -> bool:
+    """Return whether a URL's query has only TLS_OPTIONS, with valid values."""
+    names = {option.partition("=")[0] for option in query.split("&")}
+    return names.issubset(TLS_OPTIONS) and _has_known_options(f"rediss://host?{query}")
 
 
 def store(text: str) -> str:
@@ -136,6 +145,10 @@ def _check_sentinel_url(text: str) -> str:
                 escapes=describe_login_escapes(),
             )
         )
+    options = (match[4] or "").split("&")
+    tls_query = "&".join(option for option in options if option.startswith("ssl_"))
+    if tls_query and not ("tls=true" in options and _has_known_options(f"rediss://host?{tls_query}")):
+        raise ValueError(_("una dirección sentinel://… con tls=true, y las opciones ssl_… que admite rediss://…"))
     return text
 
 

@@ -238,9 +238,24 @@ def _parse_component(text: str, kind: str) -> Component:
     parts = _split_address(text, kind)
     probe_options = _collect_options(pair for pair in _split_query(parts.query) if pair[0] in _PROBE_OPTIONS)
     address = _remove_probe_options(parts)
-    if kind not in WEB and (address.query or "expect" in probe_options):
-        raise ValueError(addresses.add_login_hint(_("de {kind}:// solo se admite la opción timeout", kind=kind), text))
+    if kind not in WEB:
+        _check_query(text, kind, address.query, probe_options)
     return Component(text, kind, address.geturl(), _parse_timeout(probe_options), _parse_expected_status(probe_options))
+
+
+def _check_query(text: str, kind: str, other_options: str, probe_options: Mapping[str, str]) -> None:
+    """Refuse the options that a TCP or Redis probe would ignore."""
+    is_tls = kind == "rediss"
+    are_others_valid = not other_options or (is_tls and addresses.has_only_tls_options(other_options))
+    if are_others_valid and "expect" not in probe_options:
+        return
+    if is_tls:
+        message = _(
+            "una dirección rediss://… cuyas opciones sean timeout, {names}", names=_join_names(addresses.TLS_OPTIONS)
+        )
+    else:
+        message = _("de {kind}:// solo se admite la opción timeout", kind=kind)
+    raise ValueError(addresses.add_login_hint(message, text))
 
 
 def _split_address(text: str, kind: str) -> SplitResult:

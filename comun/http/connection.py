@@ -19,10 +19,11 @@ from comun.config.addresses import encode_wide_login
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT, SHORT_BODY, BodyProgress, is_live_stream
 from comun.http.errors import ClientLimit, translate
-from comun.http.network import proxy_for, tls_context
+from comun.http.network import proxy_for
 from comun.http.repair import HEAD_LIMIT, RepairingProtocol, ResetWatcher
 from comun.i18n.language import _
 from comun.reasons import DURING_LOOKUP
+from comun.tls import load_https_context
 
 HEADER_LIMIT = 128 << 10  # bytes of one header
 MOST_HEADERS = 512
@@ -59,7 +60,7 @@ class Route:
         proxy = proxy_for(url.scheme, url.raw_host or "", url.port or 0)
         self.proxy = URL(proxy) if proxy else None
         uses_tls = url.scheme == "https" or (self.proxy is not None and self.proxy.scheme == "https")
-        self.tls = tls_context(verify=verify) if uses_tls else None
+        self.tls = load_https_context(verify=verify) if uses_tls else None
 
 
 class Connection:

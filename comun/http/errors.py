@@ -8,7 +8,7 @@ import aiohttp
 
 from comun.errors import SuiteError
 from comun.i18n.language import N_, _
-from comun.reasons import UNKNOWN_HOST, is_exhausted, reason
+from comun.reasons import UNKNOWN_HOST, is_exhausted, is_unknown_issuer, reason
 from comun.text import clean
 
 _CLOSED = N_("el servicio la cerró")
@@ -63,7 +63,7 @@ def describe(exc: BaseException) -> str:
         return _(UNKNOWN_HOST)
     if isinstance(exc, aiohttp.ClientConnectorError):
         exc = exc.certificate_error if isinstance(exc, aiohttp.ClientConnectorCertificateError) else exc.os_error
-    if isinstance(exc, ssl.SSLCertVerificationError):
+    if isinstance(exc, ssl.SSLCertVerificationError) and is_unknown_issuer(exc):
         detail = exc.verify_message
         return _("certificado no válido ({why}); una autoridad propia va en SSL_CERT_FILE", why=detail)
     if isinstance(exc, aiohttp.ServerDisconnectedError | aiohttp.ClientPayloadError):

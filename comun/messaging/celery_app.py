@@ -194,7 +194,12 @@ class SuiteCelery(Celery):
     @property
     def store_url(self) -> str:
         """The store's URL in Celery's syntax, for use as `result_backend`."""
-        return self.settings.store.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
+        url = self.settings.store
+        if not url.startswith("rediss://"):
+            return url.replace("unix://", "redis+socket://").replace("?db=", "?virtual_host=")
+        if "ssl_cert_reqs=" in url:
+            return url
+        return f"{url}{'&' if '?' in url else '?'}ssl_cert_reqs=required"  # Celery's backend has no default
 
     def gen_task_name(self, name: str, module: str) -> str:
         """Name a task that has no `name=`, alike in every process, whichever folder that was started in."""

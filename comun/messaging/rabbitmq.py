@@ -8,7 +8,6 @@ import base64
 import logging
 import os
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -23,6 +22,7 @@ from kombu.message import Message as KombuMessage
 from kombu.transport import TRANSPORT_ALIASES, pyamqp
 from kombu.utils.json import dumps, loads
 
+from comun import amqp_tls
 from comun.errors import MalformedMessage, StoreUnavailable
 from comun.i18n.language import N_, _
 from comun.messages import QUEUES
@@ -32,7 +32,9 @@ from comun.messaging.interface import ENTRY_KEPT, Put, Queues
 from comun.reasons import reason
 from comun.store.entries import DECODE_ERRORS
 from comun.store.retry import retry_with_backoff
+from comun.store.tls import split_tls_options
 
+amqp_tls.share_contexts()
 log = logging.getLogger(__name__)
 
 NAME = "suite-amqp"  # the transport's alias in kombu
@@ -237,11 +239,12 @@ class RabbitQueues(Queues):
 def register_transport(url: str) -> dict[str, Any]:
     """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
+    address, tls_options = _split_url(url)
     return {
-        "broker_url": url,
+        "broker_url": address,
         "broker_transport": NAME,
         "broker_transport_options": _OPTIONS,
-        "broker_use_ssl": _build_tls_options(url),
+        "broker_use_ssl": tls_options,
         # No heartbeats: the server would disconnect a worker during a long task. TCP keepalive detects dead peers.
         "broker_heartbeat": 0,
         # Not exclusive: without heartbeats a dead connection can linger, and its lock would keep the worker out.
@@ -257,8 +260,9 @@ def _connect(url: str, note: Callable[..., None], timeout: float) -> KombuConnec
     `note` is called with a reason when the server blocks the connection, and without one when it unblocks it.
     """
     options = {**_OPTIONS, "on_blocked": note, "on_unblocked": note}
+    address, tls_options = _split_url(url)
     connection = KombuConnection(
-        url, transport=Transport, ssl=_build_tls_options(url), transport_options=options, connect_timeout=timeout
+        address, transport=Transport, ssl=tls_options, transport_options=options, connect_timeout=timeout
     )
     connection.ensure_connection(max_retries=0, reraise_as_library_errors=False)  # `connect` would try twice
     connection.connection.sock.settimeout(timeout)  # py-amqp has no reply timeout
@@ -267,13 +271,13 @@ def _connect(url: str, note: Callable[..., None], timeout: float) -> KombuConnec
     return connection
 
 
-def _build_tls_options(url: str) -> dict[str, Any] | bool:
-    """Return the TLS options that verify the server. kombu infers TLS only for its own transport names."""
-    return (
-        {"cert_reqs": ssl.CERT_REQUIRED, "server_hostname": urlsplit(url).hostname}
-        if url.startswith("amqps")
-        else False
-    )
+def _split_url(url: str) -> tuple[str, dict[str, Any] | bool]:
+    """Return the URL for kombu, and the TLS options that verify the server. It infers TLS only for its own names."""
+    if not url.startswith("amqps"):
+        return url, False
+    address, options = split_tls_options(url)
+    amqp_options = {name.removeprefix("ssl_"): value for name, value in options.items()}
+    return address, {**amqp_options, "server_hostname": urlsplit(url).hostname}
 
 
 def _declare(channel: Any, queue: str) -> int:
@@ -345,4 +349,4 @@ def _confirmed(method: tuple[int, int], *_: object) -> None:
 
 
 def _describe_error(exc: Exception) -> str:
-    return reason(exc) if isinstance(exc, OSError) and exc.errno else type(exc).__name__
+    return reason(exc) if isinstance(exc, OSError) and exc.errno is not None else type(exc).__name__

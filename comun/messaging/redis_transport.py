@@ -6,7 +6,6 @@ broker would restore them by kombu's rules, or crash on them.
 
 import logging
 import os
-import ssl
 import time
 from contextlib import suppress
 from functools import cached_property
@@ -26,6 +25,7 @@ from comun.messaging.interface import ENTRY_KEPT
 from comun.store.handshake import shake_hands
 from comun.store.script import Script
 from comun.store.sentinel import resolve_url
+from comun.store.tls import split_tls_options
 
 log = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ OTHER_QUEUES_POLL = 0.05  # seconds for which a worker with several queues waits
 RESTORE_BATCH = 100  # maximum messages requeued per command
 # kombu treats KeyError as a lost connection, but a bad message can cause one too and would be redelivered forever.
 _BROKER_ERRORS = tuple({*redis.Transport.connection_errors, *redis.Transport.channel_errors} - {KeyError})
+_CLASS_OPTIONS = ("connection_class", "connection_class_ssl")  # attributes of kombu's channel
 _held: set[str] = set()  # tags that this process has fetched or requested, and not acknowledged
 _abandoned: set[str] = set()  # tags held when a connection was lost, still to be requeued
 
@@ -130,7 +131,7 @@ class Channel(redis.Channel):
     """kombu's channel; the one that carries a worker's tasks takes them atomically and validates them."""
 
     QoS = QoS
-    from_transport_options = (*redis.Channel.from_transport_options, "connection_class")  # type: ignore[assignment]
+    from_transport_options = (*redis.Channel.from_transport_options, *_CLASS_OPTIONS)  # type: ignore[assignment]
     unacked_key = store.UNACKED
     unacked_index_key = store.UNACKED_INDEX
     unacked_mutex_key = f"{store.UNACKED}-mutex"
@@ -294,6 +295,8 @@ def register_transport(url: str) -> dict[str, Any]:
     """Register the transport with kombu and return the Celery settings for this broker."""
     TRANSPORT_ALIASES[NAME] = f"{__name__}:{Transport.__name__}"
     address, sentinel_options = resolve_url(url)
+    address, tls_options = split_tls_options(address)
+    classes = dict.fromkeys(_CLASS_OPTIONS, sentinel_options["connection_class"]) if sentinel_options else {}
     settings: dict[str, Any] = {
         "broker_url": to_kombu_url(address),
         "broker_transport": NAME,
@@ -306,13 +309,12 @@ def register_transport(url: str) -> dict[str, Any]:
             "socket_keepalive": True,
             # Recovery from half-open connections takes 12 s. With 5 s here and in the socket timeouts it takes 24 s.
             "health_check_interval": 2,
-            **sentinel_options,
+            **classes,
         },
     }
-    if url.startswith("rediss://"):
-        # kombu infers TLS only for its own transport names, so ours would send the password in clear text. Options in
-        # the URL (`?ssl_ca_certs=…`) take precedence.
-        settings["broker_use_ssl"] = {"ssl_cert_reqs": ssl.CERT_REQUIRED}
+    if address.startswith("rediss://"):
+        # kombu infers TLS only for its own transport names, so ours would send the password in clear text.
+        settings["broker_use_ssl"] = tls_options
     return settings
 
 

@@ -14,9 +14,12 @@ from redis.retry import Retry
 
 from comun.errors import StoreUnavailable
 from comun.i18n.language import _
-from comun.reasons import reason
+from comun.reasons import find_os_error, reason
 from comun.store.handshake import HandshakeRefused, describe_refusal, is_unknown_database, shake_hands
 from comun.store.sentinel import SentinelLoginRefused, resolve_url
+from comun.store.tls import share_contexts
+
+share_contexts()
 
 OUTBOX = "suite:outbox"  # sorted set: id → time of the next attempt by CLOCK, microseconds
 INTAKE_GROUPS = "suite:intake-groups"  # hash: id in an intake file → 1, or 2 once it has ended; see intake_files.py
@@ -146,9 +149,7 @@ def _describe_connection_error(exc: redis.RedisError) -> str:
         return _("rechaza el usuario o la contraseña")
     if isinstance(exc, redis.TimeoutError):
         return _("sin respuesta a tiempo")
-    cause: BaseException | None = exc
-    while cause is not None and not isinstance(cause, OSError):
-        cause = cause.__cause__ or cause.__context__
+    cause = find_os_error(exc)
     return type(exc).__name__ if cause is None else reason(cause)
 
 

@@ -3,16 +3,19 @@
 The protocol is described at https://valkey.io/topics/sentinel-clients/.
 """
 
+import ssl
 from functools import lru_cache
 from typing import Any, cast
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote, urlencode, urlsplit
 
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from comun.config.addresses import SENTINELS
+from comun.reasons import find_os_error
 from comun.store.handshake import HandshakeRefused, shake_hands
+from comun.store.tls import split_tls_options
 
 PORT = 26_379
 TIMEOUT = 0.5  # timeout per sentinel, in seconds; short, since the others can answer too
@@ -31,8 +34,12 @@ def resolve_url(url: str) -> tuple[str, dict[str, Any]]:
     login, hosts, database, query = match.groups("")
     options = {name: unquote(value) for name, _, value in (option.partition("=") for option in query.split("&"))}
     first = hosts.partition(",")[0]  # a placeholder: each connection asks the sentinels
-    connection_class = _make_connection_class(hosts, options.get("primary", "mymaster"), _list_logins(login, options))
-    return f"redis://{login}{first}{database}", {"connection_class": connection_class}
+    tls_options = {name: value for name, value in options.items() if name.startswith("ssl_")}
+    scheme = "rediss" if "tls" in options else "redis"
+    tls_query = f"?{urlencode(tls_options)}" if tls_options else ""
+    address = f"{scheme}://{login}{first}{database}{tls_query}"
+    name = options.get("primary", "mymaster")
+    return address, {"connection_class": _make_connection_class(hosts, name, _list_logins(login, options), address)}
 
 
 def _list_logins(primary_login: str, options: dict[str, str]) -> tuple[_Login, ...]:
@@ -50,7 +57,7 @@ class _Sentinels:
     while after the promotion. If that server has restarted, a client would write to it and lose those writes.
     """
 
-    def __init__(self, hosts: str, name: str, logins: tuple[_Login, ...]) -> None:
+    def __init__(self, hosts: str, name: str, logins: tuple[_Login, ...], tls_options: dict[str, Any]) -> None:
         addresses = [urlsplit(f"//{host}") for host in hosts.split(",")]
         once = Retry(NoBackoff(), 0)  # the caller retries; default retries would take seconds per sentinel
         self._clients = [
@@ -66,6 +73,7 @@ class _Sentinels:
                     protocol=3,
                     redis_connect_func=shake_hands,  # type: ignore[arg-type]  # it does get the connection
                     decode_responses=True,
+                    **tls_options,
                 )
                 for username, password in logins
             ]
@@ -85,8 +93,10 @@ class _Sentinels:
                 failure = SentinelLoginRefused(message)
             except HandshakeRefused as exc:
                 failure = HandshakeRefused(f"Sentinel: {exc}")
-            except redis.RedisError:  # includes the reply of a server that is not a sentinel
-                continue
+            except redis.RedisError as exc:  # includes the reply of a server that is not a sentinel
+                if isinstance(cause := find_os_error(exc), ssl.SSLError):
+                    failure = redis.ConnectionError(f"Sentinel: {cause}")
+                    failure.__cause__ = cause
             else:
                 if address:
                     self._heard = index % len(self._clients)
@@ -104,17 +114,21 @@ class _Sentinels:
 
 
 @lru_cache
-def _make_connection_class(hosts: str, name: str, logins: tuple[_Login, ...]) -> type[redis.Connection]:
-    sentinels = _Sentinels(hosts, name, logins)
+def _make_connection_class(hosts: str, name: str, logins: tuple[_Login, ...], url: str) -> type[redis.Connection]:
+    """The sentinels are asked with the same TLS options as the primary, which `url` has."""
+    uses_tls = url.startswith("rediss://")
+    _address, tls_options = split_tls_options(url)
+    sentinels = _Sentinels(hosts, name, logins, {"ssl": True, **tls_options} if uses_tls else {})
+    base: Any = redis.SSLConnection if uses_tls else redis.Connection
 
-    class ToPrimary(redis.Connection):
+    class ToPrimary(base):  # type: ignore[misc]
         """A connection that looks up the primary each time it connects."""
 
         def _connect(self) -> Any:
             # A private method, but the only one that every reconnection calls. tests/unit/comun/test_sentinel.py covers
             # it.
             self.host, self.port = sentinels.primary()
-            return super()._connect()  # type: ignore[no-untyped-call]
+            return super()._connect()
 
         def read_response(self, *args: Any, **named: Any) -> Any:
             """Read a reply, and disconnect if it shows that the server is no longer the primary."""
@@ -122,7 +136,7 @@ def _make_connection_class(hosts: str, name: str, logins: tuple[_Login, ...]) ->
                 return super().read_response(*args, **named)
             except redis.ResponseError as exc:
                 if isinstance(exc, redis.ReadOnlyError) or str(exc).startswith("UNBLOCKED"):
-                    self.disconnect()  # type: ignore[no-untyped-call]
+                    self.disconnect()
                     raise redis.ConnectionError("another server is the primary now") from exc
                 raise
 

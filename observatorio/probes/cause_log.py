@@ -8,8 +8,9 @@ from comun.causes import Cause, Code
 from comun.config.targets import Target
 from comun.errors import SuiteError
 from comun.i18n.language import _
+from comun.reasons import is_unknown_issuer
 from comun.text import clean
-from observatorio.probes.failures import Failure, format_traceback
+from observatorio.probes.failures import Failure, format_traceback, walk_exceptions
 
 log = logging.getLogger(__name__)
 BURST = 10  # changes of one target that are logged without delay
@@ -56,7 +57,7 @@ class CauseLog:
             return line
         if cause.code is Code.EXCEPTION or (cause.code is Code.CLIENT and cause.detail == type(error).__name__):
             return f"{line}\n{format_traceback(error)}"
-        if cause.code is Code.TLS and "verify" in str(error.__cause__):
+        if cause.code is Code.TLS and any(map(is_unknown_issuer, walk_exceptions(error))):
             return _("{line}; una autoridad propia va en SSL_CERT_FILE", line=line)
         if (
             cause.code in (Code.CLIENT, Code.STATUS)

@@ -16,8 +16,8 @@ from comun.http import client, conditions
 from comun.http.body import BODY_LIMIT, SHORT_BODY
 from comun.http.connection import Connection, Destination
 from comun.http.errors import ClientLimit, HttpError, RedirectLimit
-from comun.http.network import read_chain_expiry
 from comun.i18n.language import _
+from comun.tls import read_chain_expiry
 from observatorio.probes.base import Probe
 from observatorio.probes.failures import Failure, classify_network_error, walk_exceptions
 

@@ -13,7 +13,6 @@ from comun.brokers.limits import name_client_limit
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
-from comun.http.network import CIPHERS
 from comun.store import refusal
 from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
 from observatorio.probes.event_loop import MAX_PROBES
@@ -39,8 +38,6 @@ class RedisProbe(BlockingProbe):
         options: dict[str, Any] = {"socket_timeout": timeout, "socket_connect_timeout": timeout}
         # Each of these would cost every check a round trip.
         options |= {"driver_info": None, "maint_notifications_config": MaintNotificationsConfig(enabled=False)}
-        if parts.scheme == "rediss":
-            options["ssl_ciphers"] = CIPHERS
         self._pool = redis.ConnectionPool.from_url(url, max_connections=MAX_PROBES, **options)
         self._client = redis.Redis(connection_pool=self._pool)
         self._admitted_at = -inf  # monotonic seconds; when the server last took a new connection
@@ -66,7 +63,7 @@ class RedisProbe(BlockingProbe):
         try:
             connection.connect()
             connected = self._admitted_at = time.monotonic()
-            own_work = time.thread_time() - earlier_cpu  # mostly loading certificates
+            own_work = time.thread_time() - earlier_cpu  # mostly TLS
             connection.send_command("PING")
             reply = connection.read_response()
             untimed = min(connected - started, own_work + _SETUP_TRIPS * (time.monotonic() - connected))

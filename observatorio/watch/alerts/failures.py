@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 from comun.http.retry_after import parse_retry_after
 from comun.i18n.language import _
-from comun.reasons import reason
+from comun.reasons import is_unknown_issuer, reason
 
 if TYPE_CHECKING:
     import requests
@@ -33,7 +33,6 @@ _WAIT_FIELDS = {  # the path to a wait in a JSON body → its unit in seconds
 # Discord's webhook without a version, which means version 6, or with one below 8. It is known by its path, since
 # Discord has several hosts and people put relays before them.
 _OLD_DISCORD_PATH = re.compile(r"/api(/v[67])?/webhooks/\d{17,20}/")
-_UNKNOWN_ISSUER_CODES = (2, 18, 19, 20, 21)  # OpenSSL's X509_V_ERR_… for a self-signed or unknown issuer
 _RETRY_STATUSES = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.CONFLICT, HTTPStatus.TOO_EARLY, HTTPStatus.TOO_MANY_REQUESTS)
 
 
@@ -182,7 +181,7 @@ def describe(failure: Exception) -> str:
 
 def _describe_certificate_error(error: ssl.SSLCertVerificationError) -> str:
     problem = _("el certificado del servidor no es válido ({why})", why=error.verify_message.rstrip("."))
-    if error.verify_code not in _UNKNOWN_ISSUER_CODES:  # trust would not cure a wrong name or a past date
+    if not is_unknown_issuer(error):
         return problem
     return _("{problem}; para confiar en él, ponga en SSL_CERT_FILE un archivo PEM que lo contenga", problem=problem)
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import requests
 
-from comun.http.network import make_alert_context
+from comun.tls import make_alert_context
 
 
 def request(method: str, url: str, **options: Any) -> requests.Response:

@@ -20,9 +20,12 @@ from types import SimpleNamespace
 from typing import Any
 
 import requests
+from apprise.plugins.amqp import v091
 from apprise.plugins.email import smtp
+from apprise.plugins.xmpp import adapter as xmpp_adapter
+from apprise.utils import socket as apprise_socket
 
-from comun.http.network import make_alert_context
+from comun.tls import make_alert_context
 from observatorio.watch.alerts.delivery import hash_values
 from observatorio.watch.alerts.failures import RATE_LIMIT_PAUSE, DeliveryFailed, read_requested_wait
 from observatorio.watch.alerts.https import configure_tls
@@ -211,8 +214,9 @@ def _is_outside_plugin(_record: logging.LogRecord) -> bool:
 
 # Plugins call `requests.post` and drop the response, so there is no session on which to register a hook.
 requests.Session.send = _send_and_note_response  # type: ignore[method-assign, assignment]
-# The mail plugin takes no TLS context either.
-vars(smtp)["ssl"] = SimpleNamespace(**{**vars(ssl), "create_default_context": make_alert_context})
+# Those that speak mail, IRC, AMQP and XMPP take no TLS context either.
+for _module in (smtp, apprise_socket, v091, xmpp_adapter):
+    vars(_module)["ssl"] = SimpleNamespace(**{**vars(ssl), "create_default_context": make_alert_context})
 logging.getLogger("urllib3.connectionpool").addFilter(_is_outside_plugin)  # it logs paths, which may hold a token
 _plugin_log = logging.getLogger("apprise")
 _plugin_log.propagate = False

@@ -26,11 +26,11 @@ from urllib.parse import unquote, urlsplit
 from comun import files, store
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable
-from comun.http.network import make_alert_context
 from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import entries, heartbeat, monitoring
 from comun.store.retry import Loop
+from comun.tls import make_alert_context
 from observatorio.watch.alerts import channels
 from observatorio.watch.alerts.failures import describe
 from observatorio.watch.alerts.outlet import Outlet, name_backlog_file

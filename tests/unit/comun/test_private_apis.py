@@ -74,6 +74,11 @@ def test_every_private_name_of_a_library_is_in_the_inventory(name):
         (import_module("celery.worker.loops").asynloop, "obj.create_task_handler()"),
         (import_module("celery.worker.loops").synloop, "obj.create_task_handler()"),
         (frame_handler, "msg.inbound_header(buf)"),
+        (
+            redis.SSLConnection._wrap_socket_with_ssl,
+            "get_shared_ssl_context(\n                self._build_ssl_context,",
+        ),
+        (amqp.transport.SSLTransport._wrap_socket, "self._wrap_socket_sni(sock, **sslopts)"),
         (redis.Redis.parse_response, "NEVER_DECODE in options"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

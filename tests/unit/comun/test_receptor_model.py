@@ -76,6 +76,8 @@ def test_a_component_is_what_it_spells(text: str, component: tuple[str, str, flo
         ("http://h/?expect=99", "cuyo expect"),
         ("http://h/?expect=600", "cuyo expect"),
         ("tcp://h", "una dirección tcp://"),
+        ("redis://h:1?ssl_ca_certs=ca.pem", "solo se admite la opción timeout"),  # it would connect without TLS
+        ("rediss://h:1?ssl_ca_cert=ca.pem", "ssl_ca_certs"),
         ("tcp://h:1?expect=200", "solo se admite la opción timeout"),
         ("python:a.b", "python:paquete.módulo:función"),
         ("python:os:system?cmd=x", "python:paquete.módulo:función"),
