@@ -38,17 +38,36 @@ class GroupState(IntEnum):
     EVICTED = 3  # it had the write, and has lost either the outbox or the markers since
 
 
+# Returns the clock's time. A missing clock begins at `start`, or at the latest due time if that is later: it may have
+# been evicted alone, and must not go back.
+_READ_CLOCK = """
+local function read_clock(clock, outbox, start)
+  local now = redis.call('GET', clock)
+  if now then return tonumber(now) or tonumber(start) end
+  local latest = tonumber(redis.call('ZRANGE', outbox, -1, -1, 'WITHSCORES')[2]) or 0
+  now = latest < 2^53 and math.max(tonumber(start), latest) or tonumber(start)
+  redis.call('SET', clock, string.format('%.0f', now))
+  return now
+end
+"""
+
+# Arguments: the clock and outbox keys, the clock's initial value, and the step. Returns the clock's new time.
+_ADVANCE_CLOCK = f"""{_READ_CLOCK}
+read_clock(ARGV[1], ARGV[2], ARGV[3])
+redis.call('INCRBY', ARGV[1], ARGV[4])
+return redis.call('GET', ARGV[1])
+"""
+
 # Arguments: the clock, outbox and writer keys, the key of the ids' markers (empty for none), the write number (0 for
 # none), the clock's initial value, the grace period, the number of ids, the ids, then the counter commands as JSON.
 # Returns the number of pending checks.
-_ADD = f"""{RUN}{IS_NEW}
+_ADD = f"""{RUN}{IS_NEW}{_READ_CLOCK}
 local clock, outbox, writer, markers, number, start, grace, count = unpack(ARGV, 1, 8)
-local now = redis.call('GET', clock)  -- a key of the wrong type fails here, before the write is noted as done
+local now = read_clock(clock, outbox, start)  -- a key of the wrong type fails here, before the write is noted as done
 local pending = redis.call('ZCARD', outbox)
 local is_marked = markers ~= '' and redis.call('HEXISTS', markers, ARGV[9]) == 1
 if not is_marked and (number == '0' or is_new(writer, number)) then
-  if not now then redis.call('SET', clock, start) end
-  local due = string.format('%.0f', (tonumber(now) or tonumber(start)) + grace)
+  local due = string.format('%.0f', now + grace)
   for first = 9, 8 + count, {_CHUNK} do
     local scored, marked = {{}}, {{}}
     for i = 1, math.min({_CHUNK}, 9 + count - first) do
@@ -221,9 +240,8 @@ class Outbox:
         """
         with store.translate_errors():
             pipe = self._client.pipeline(transaction=False)
-            pipe.set(store.CLOCK, start, nx=True)
-            pipe.incrby(store.CLOCK, step)
-            return int(self._execute_confirmed(pipe)[1])
+            pipe.eval(_ADVANCE_CLOCK, 0, store.CLOCK, store.OUTBOX, start, step)
+            return int(self._execute_confirmed(pipe)[0])
 
     def _execute_confirmed(self, pipe: Pipeline) -> list[Any]:
         """Execute a pipeline of writes and return its replies, once enough replicas confirm them."""

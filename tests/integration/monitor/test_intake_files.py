@@ -15,7 +15,7 @@ from comun.causes import Cause, Code
 from comun.checks import Check
 from comun.config.settings import Settings
 from comun.errors import AcceptanceUncertain, FilesUnavailable
-from comun.ids import requested_at
+from comun.ids import new_id, requested_at
 from comun.ledger_format import ANSWERS, LOGS
 from comun.messages import Hop, Role, Status
 from comun.messaging.bus import Bus
@@ -116,6 +116,13 @@ def test_a_check_that_returns_after_an_eviction_is_not_counted_again(api, key):
     api.client.delete(key)
     api.files.sweep()
     assert (api.outbox.all_ids(), api.figures.totals()["accepted"]) == ([check_id], 1)
+
+
+def test_an_evicted_clock_does_not_go_back_behind_the_checks_that_wait(api):
+    waiting = api.intake.accept()
+    api.client.delete(store.CLOCK)
+    api.outbox.add([new_id(requested_at(waiting) - 86_400_000_000, 0)], grace=0)  # as when an old check returns
+    assert waiting in [check.id for check in api.outbox.due(api.outbox.clock(start=0), limit=9)]
 
 
 def test_a_group_of_more_ids_than_fit_in_one_command_is_kept_and_forgotten(api):
