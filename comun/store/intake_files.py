@@ -270,7 +270,7 @@ class IntakeFiles:
                 ended[number] = group
             elif state is not GroupState.IN_FLIGHT:
                 ids = _parse_group(group)
-                if ids != group.split():  # a damaged id would never end
+                if " ".join(ids) != group:  # a damaged id would never end
                     file.replace_group(number, " ".join(ids))
                 elif ids:
                     self._restore(ids, state)

@@ -90,11 +90,20 @@ return pending
 # failure; the check is then resent, ends again and is counted.
 _FINISH = f"""
 local outbox, attempts, latest, markers, results = unpack(ARGV, 1, 5)
-local ids = {{}}
+local ids_by_second = {{}}
 for place = 6, #ARGV do
   local id = ARGV[place]
   local second = math.floor(tonumber(string.sub(id, 1, 8) .. string.sub(id, 10, 13), 16) / 1000)
-  if redis.pcall('HEXISTS', results .. second, id) ~= 0 then ids[#ids + 1] = id end
+  local same_second = ids_by_second[second] or {{}}
+  same_second[#same_second + 1] = id
+  ids_by_second[second] = same_second
+end
+local ids = {{}}
+for second, same_second in pairs(ids_by_second) do
+  local stored = redis.pcall('HMGET', results .. second, unpack(same_second))
+  for place, id in ipairs(same_second) do
+    if stored.err or stored[place] then ids[#ids + 1] = id end
+  end
 end
 if #ids == 0 then return end
 local scores = redis.call('ZMSCORE', outbox, unpack(ids))
@@ -106,29 +115,50 @@ end
 if greatest > (tonumber(redis.call('GET', latest) or 0) or 0) then
   redis.call('SET', latest, string.format('%.0f', greatest))
 end
-local ended = {{}}
+local ended, length = {{}}, 0
 for place, marker in ipairs(redis.call('HMGET', markers, unpack(ids))) do
   if marker then  -- a scheduled check has none
-    ended[#ended + 1] = ids[place]
-    ended[#ended + 1] = '{_ENDED}'
+    ended[length + 1], ended[length + 2] = ids[place], '{_ENDED}'
+    length = length + 2
   end
 end
-if #ended > 0 then redis.call('HSET', markers, unpack(ended)) end
+if length > 0 then redis.call('HSET', markers, unpack(ended)) end
 redis.call('ZREM', outbox, unpack(ids))
-redis.call('HDEL', attempts, unpack(ids))
+if #retried > 0 then redis.call('HDEL', attempts, unpack(ids)) end
+"""
+
+# Returns the ids of a group, in lists that each fit in one command. A plain search is faster than a pattern.
+_SPLIT = f"""
+local function split(group)
+  local chunks, ids, count, start = {{}}, nil, 0, 1
+  while start <= #group do
+    local stop = string.find(group, ' ', start, true) or #group + 1
+    if count % {_CHUNK} == 0 then
+      ids = {{}}
+      chunks[#chunks + 1] = ids
+    end
+    ids[count % {_CHUNK} + 1] = string.sub(group, start, stop - 1)
+    count, start = count + 1, stop + 1
+  end
+  return chunks
+end
 """
 
 # Arguments: the markers and outbox keys, then groups of ids that are separated by spaces. Returns a `GroupState` each.
 # A store loses whole keys or whole writes, so the first id that has not ended stands for the rest.
-_READ_GROUP_STATES = f"""
+_READ_GROUP_STATES = f"""{_SPLIT}
 local markers, outbox = ARGV[1], ARGV[2]
 local function read_state(group)
-  local is_marked = redis.call('HEXISTS', markers, string.match(group, '%S*')) == 1
-  for id in string.gmatch(group, '%S+') do
-    if not is_marked then
-      if redis.call('ZSCORE', outbox, id) then return {GroupState.EVICTED:d} end
-    elseif redis.call('HGET', markers, id) ~= '{_ENDED}' then
-      return redis.call('ZSCORE', outbox, id) and {GroupState.IN_FLIGHT:d} or {GroupState.EVICTED:d}
+  local first_id = string.match(group, '%S*')
+  local is_marked = redis.call('HGET', markers, first_id)
+  if is_marked and redis.call('ZSCORE', outbox, first_id) then return {GroupState.IN_FLIGHT:d} end
+  for _, ids in ipairs(split(group)) do
+    for place, marker in ipairs(redis.call('HMGET', markers, unpack(ids))) do
+      if marker ~= '{_ENDED}' then
+        local is_pending = redis.call('ZSCORE', outbox, ids[place])
+        if is_marked and is_pending then return {GroupState.IN_FLIGHT:d} end
+        if is_marked or is_pending then return {GroupState.EVICTED:d} end
+      end
     end
   end
   return is_marked and {GroupState.ENDED:d} or {GroupState.FORGOTTEN:d}
@@ -139,13 +169,9 @@ return states
 """
 
 # Arguments: the markers key, then groups of ids that are separated by spaces.
-_UNMARK = f"""
+_UNMARK = f"""{_SPLIT}
 for place = 2, #ARGV do
-  local ids = {{}}
-  for id in string.gmatch(ARGV[place], '%S+') do ids[#ids + 1] = id end
-  for first = 1, #ids, {_CHUNK} do
-    redis.call('HDEL', ARGV[1], unpack(ids, first, math.min(first + {_CHUNK} - 1, #ids)))
-  end
+  for _, ids in ipairs(split(ARGV[place])) do redis.call('HDEL', ARGV[1], unpack(ids)) end
 end
 """
 
