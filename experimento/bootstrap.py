@@ -143,6 +143,8 @@ def _refuse_other_venv(command: Sequence[str]) -> None:
     wanted = _require_python(command)
     existing = inspect_python(str(PYTHON))
     if existing and existing.build != wanted.build:
+        if wanted.series < OLDEST:  # `make clean` would delete a good environment for nothing
+            raise InstallationError(explain_with_remedy(wanted))
         text = _("venv/ ya tiene Python {version}. Para usar {python}, antes: make clean")
         raise InstallationError(text.format(version=existing.version, python=wanted))
 

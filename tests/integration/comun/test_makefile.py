@@ -165,6 +165,7 @@ def test_a_python_from_the_environment_is_never_replaced(project):
 def test_a_python_argument_is_not_ignored_because_of_an_earlier_venv(project):
     run(project, fake(project))
     assert "make clean" in run(project, fake(project, "3.15.0", "python3.15", glibc="2.39")).stderr
+    assert "make clean" not in run(project, fake(project, "3.12.1", "python3.12")).stderr  # that one cannot serve
     assert (project / "venv" / ".requirements").exists()
 
 
