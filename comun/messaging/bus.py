@@ -223,9 +223,7 @@ class Bus:
         self._progress += 1
 
     def _start_heartbeat(self) -> None:
-        declared = self.celery.list_user_queues()
-        consumed = self.celery.amqp.queues.consume_from.keys() - set(QUEUES)
-        self.beat_fields["user_queues"] = {queue: declared.get(queue, []) for queue in consumed}
+        self.beat_fields["user_queues"] = sorted(self.celery.amqp.queues.consume_from.keys() - set(QUEUES))
         self.beat_fields["has_periodic_tasks"] = bool(self.celery.conf.beat_schedule)
         self._heartbeat = heartbeat.make_loop(
             self.store,

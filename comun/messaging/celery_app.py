@@ -92,6 +92,7 @@ class SuiteConsumer(Consumer):
                 raise WorkerShutdown(BAD_CONFIGURATION) from None
         # Heartbeats also repair keys, but a key of the wrong type could block the worker before its first one.
         retry_with_backoff(lambda: entries.repair_keys(self.app.store))
+        retry_with_backoff(self.app.note_own_tasks)
         return connected
 
     def create_task_handler(self, *args: Any) -> Any:
@@ -114,6 +115,9 @@ class SuiteConsumer(Consumer):
             signals.task_rejected.send(sender=self, message=message, exc=letter["exc"])
             return
         name = message.headers["task"]
+        if retry_with_backoff(lambda: self.app.forward_to_owner(message)):
+            message.ack()
+            return
         unknown = MalformedMessage(_("tarea desconocida: {task}", task=repr(name[:64])))
         self.app.bury(unknown, **_build_letter(message, name, message.headers["id"]))
         super().on_unknown_task(body, message, exc)
@@ -235,6 +239,25 @@ class SuiteCelery(Celery):
                 route = self.amqp.router.route({"queue": queue} if queue else {}, name, task_type=self.tasks[name])
                 tasks_by_queue.setdefault(route["queue"].name, []).append(name)
         return {queue: sorted({*tasks}) for queue, tasks in tasks_by_queue.items() if queue not in QUEUES}
+
+    def note_own_tasks(self) -> None:
+        """Store that this role has the tasks that declare a queue, in case another role declares that queue too."""
+        if names := [name for names in self.list_user_queues().values() for name in names]:
+            self.store.hset(store.TASK_ROLES, mapping=dict.fromkeys(names, self.main))
+
+    def forward_to_owner(self, message: Any) -> bool:
+        """Send an unknown task from a user's queue to the role that has it. Return whether there is one.
+
+        If the platform and the receptor both declare `emails`, each worker gets some of the other's tasks.
+        """
+        entry, length = message.properties.get(ENTRY, (b"", 0))
+        if message.delivery_info["routing_key"] in QUEUES or not entry or len(entry) < length:
+            return False
+        owner = entries.fetch_reply(self.store, "HGET", store.TASK_ROLES, message.headers["task"])
+        if owner not in QUEUES or owner == self.main:
+            return False
+        self.queues.put([(owner, entry)])
+        return True
 
     def Worker(self, *, hostname: str | None = None, **options: Any) -> Any:
         """Create a worker whose default node name is `role-pid@host`.

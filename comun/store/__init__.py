@@ -73,6 +73,7 @@ CHANNEL_FAILURES = "suite:channel-failures"  # hash: channel → JSON, its last 
 DEFERRED_ALERTS = "suite:deferred-alerts:"  # + channel: hash: subject → its undelivered alert, and who has it
 SERVICES = "suite:services"  # hash with expiry: name of a user's service → its state, JSON
 USER_QUEUES = "suite:user-queues"  # hash: a queue of the user's → the task that a role's application last sent there
+TASK_ROLES = "suite:task-roles"  # hash: a task that declares a queue of the user's → the role that has it
 ROLE_ERRORS = "suite:role-errors:"  # + role: string with expiry, JSON: the latest error in its code
 # kombu's keys: the sets of remote control and reply bindings, and a sorted set of their deadlines.
 REMOTE_BINDINGS = ("_kombu.binding.celery.pidbox", "_kombu.binding.reply.celery.pidbox")

@@ -29,6 +29,7 @@ KINDS = {
     store.GIVEN_UP: "string",
     store.SERVICES: "hash",
     store.USER_QUEUES: "hash",
+    store.TASK_ROLES: "hash",
     store.DEAD_LETTERS: "list",
     store.WORKERS: "hash",
     store.LEADER: "string",

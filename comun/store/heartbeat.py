@@ -225,8 +225,7 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     beat["refused"] = {entries.parse_text(code): count for code, count in refused.items()}
     beat["in_hand"] = [parse_id(check_id) for check_id in beat.get("in_hand", ())]
     beat["failing"] = {entries.parse_text(loop): entries.parse_text(error) for loop, error in failing.items()}
-    user_queues = beat.get("user_queues", {}).items()  # each with the worker's tasks that declare it
-    beat["user_queues"] = {entries.parse_text(queue): [*map(entries.parse_text, tasks)] for queue, tasks in user_queues}
+    beat["user_queues"] = [entries.parse_text(queue) for queue in beat.get("user_queues", ())]
     if not isinstance(beat.get("queues"), dict | None):
         raise ValueError("not a heartbeat")
     return name, beat

@@ -57,7 +57,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     from comun import store
     from comun.messaging import queues
     from comun.messaging.dead_letters import DeadLetters, export_letter
-    from comun.store import entries
+    from comun.store import entries, heartbeat
     from comun.store.requirements import check_format
     from experimento.supervision.running import explain_store_errors, find
 
@@ -68,6 +68,9 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     with explain_store_errors(suite, settings), entries.count_skipped() as unreadable:
         check_format(client)
         letters = dead_letters.peek()
+    with explain_store_errors(suite, settings):
+        beats = heartbeat.read_beats(client).values()
+    own_queues = {*QUEUES, *(queue for beat in beats for queue in beat["user_queues"])}
     if unreadable and not dropping:
         others = unreadable.total()
         message = ngettext(
@@ -82,19 +85,19 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     elif not letters and not (dropping and unreadable):
         echo(_("No hay mensajes inválidos."))
     elif replaying:
-        _replay(queues.connect(suite.broker_url, client), letters, dead_letters, yes)
+        _replay(queues.connect(suite.broker_url, client), own_queues, letters, dead_letters, yes)
     elif dropping:
         _drop(letters, dead_letters, yes, unreadable.total())
     else:
-        make_screen().print(_build_table(letters))
+        make_screen().print(_build_table(letters, own_queues))
     return Exit.MET
 
 
-def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) -> None:
+def _replay(queues: Queues, own_queues: set[str], letters: list[Letter], box: DeadLetters, yes: bool) -> None:
     oldest_first = letters[::-1]
-    replayable = [letter for letter in oldest_first if _find_obstacle(letter) is None]
+    replayable = [letter for letter in oldest_first if _find_obstacle(letter, own_queues) is None]
     for letter in oldest_first:
-        if reason := _find_obstacle(letter):
+        if reason := _find_obstacle(letter, own_queues):
             echo(
                 _(
                     "Se conserva el de las {time} (cola «{queue}»): {reason}.",
@@ -117,14 +120,14 @@ def _replay(queues: Queues, letters: list[Letter], box: DeadLetters, yes: bool) 
         echo(_("Para quitar los que no se pueden reenviar: python -m experimento dead-letters --drop"))
 
 
-def _find_obstacle(letter: Letter) -> str | None:
-    """Return the reason a dead letter cannot be replayed, or None."""
+def _find_obstacle(letter: Letter, own_queues: set[str]) -> str | None:
+    """Return the reason a dead letter cannot be replayed, or None. `own_queues` are those that the roles consume."""
     from comun.messaging.dead_letters import is_truncated
 
     if is_truncated(letter):
         return _("se guardó recortado")
-    if letter["queue"] not in QUEUES:
-        return _("su cola no es de la suite")
+    if letter["queue"] not in own_queues:
+        return _("ningún trabajador de la suite consume su cola")
     return None
 
 
@@ -155,15 +158,15 @@ def _format_time(letter: Letter) -> str:
     return f"{datetime.fromtimestamp(letter['at']).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-def _build_table(letters: list[Letter]) -> rich.table.Table:
+def _build_table(letters: list[Letter], own_queues: set[str]) -> rich.table.Table:
     titles = (_("Hora"), _("Motivo"), _("Cola"), _("Tarea"), _("Bytes"))
-    table = Table(titles, [_build_row(letter) for letter in letters], "<<<<>")
+    table = Table(titles, [_build_row(letter, own_queues) for letter in letters], "<<<<>")
     return to_rich_table(table, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
 
 
-def _build_row(letter: Letter) -> list[Text]:
+def _build_row(letter: Letter, own_queues: set[str]) -> list[Text]:
     reason: list[Text] = [_build_cell(translate_stored_reason(str(letter["reason"])))]
-    if note := _find_obstacle(letter):
+    if note := _find_obstacle(letter, own_queues):
         reason += ["\n", Styled(_("No se puede reenviar: {note}", note=note), colour="yellow")]
     return [_format_time(letter), reason, *map(_build_cell, (letter["queue"], letter["task"])), count(letter["bytes"])]
 

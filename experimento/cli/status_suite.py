@@ -2,16 +2,18 @@
 
 import time
 from contextlib import suppress
+from pathlib import Path
 
 import redis
 
-from comun import store
+from comun import files, store
 from comun.config.settings import Settings
 from comun.consumers import describe_write_refusal
 from comun.errors import StoreUnavailable, SuiteError
 from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import Role
+from comun.reasons import reason
 from comun.secrets import mask_url
 from comun.store import entries, monitoring
 from comun.store.handshake import HandshakeRefused
@@ -22,7 +24,7 @@ from experimento.supervision.console.table import build_process_table, mark_held
 from experimento.supervision.paused import is_paused
 from experimento.supervision.probes import Probes
 from experimento.supervision.running import Process, Running, find, make_not_running_error, refuse_deleted_files
-from experimento.supervision.user_queues import find_queue_problems
+from experimento.supervision.user_queues import find_unconsumed_queues
 from experimento.system.suite_address import is_closed_local_port
 from observatorio.watch.alerts.health import read_failures
 from observatorio.watch.alerts.wording import PARTIAL, STOPPAGES
@@ -55,6 +57,7 @@ def print_status(*, check: bool) -> Exit:
     problems = api_problems or external_workers.list_problems(suite)
     if write_refusal := external_workers.read_write_refusal(suite):  # it also keeps the watcher from reporting
         problems = list(dict.fromkeys([describe_write_refusal(write_refusal), *problems]))
+        problems += _describe_unwritable_var_dir(settings.var_dir) if "broker" in suite.processes else []
     elif trouble := probes.trouble():
         problems.append(trouble)
     else:
@@ -63,11 +66,21 @@ def print_status(*, check: bool) -> Exit:
         echo(problem)
     with suppress(StoreUnavailable):
         _print_dead_letters(store.connect(suite.store))
-    for problem in find_queue_problems(suite, store.connect(suite.store)).values():
+    for problem in find_unconsumed_queues(suite, store.connect(suite.store)).values():
         echo(problem)
     states = {process.state for process in processes.values()}
     is_failing = bool(problems or states - {"ready"})
     return Exit.UNAVAILABLE if "given up" in states or (check and is_failing) else Exit.MET
+
+
+def _describe_unwritable_var_dir(var_dir: Path) -> list[str]:
+    """The embedded broker keeps its files there, and does not say why it cannot write them."""
+    try:
+        files.check_writable(var_dir)
+    except OSError as exc:
+        text = _("No se puede escribir en {variable}={path}: {reason}.")
+        return [text.format(variable="VAR_DIR", path=var_dir, reason=reason(exc))]
+    return []
 
 
 def _list_broker_refusals(suite: Running) -> list[str]:

@@ -1,10 +1,8 @@
-"""Find the user's queues whose tasks will not run, for `up` and `status`."""
+"""Find the user's queues that no worker consumes, for `up` and `status`."""
 
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
-from itertools import combinations
-from typing import Any
 
 import redis
 
@@ -42,7 +40,7 @@ class QueueNotices:
 
     def _poll(self) -> None:
         """A queue must be seen twice, because its consumer may be starting."""
-        problems = find_queue_problems(self._suite, self._client, known=self._announced)
+        problems = find_unconsumed_queues(self._suite, self._client, known=self._announced)
         self._announced &= problems.keys()
         for queue in sorted((problems.keys() & self._suspected) - self._announced):
             self._say(problems[queue])
@@ -50,8 +48,8 @@ class QueueNotices:
         self._suspected = set(problems)
 
 
-def find_queue_problems(suite: Running, client: redis.Redis, known: Collection[str] = ()) -> dict[str, str]:
-    """Return a message with its cure for each queue that has no consumer, or that two roles share.
+def find_unconsumed_queues(suite: Running, client: redis.Redis, known: Collection[str] = ()) -> dict[str, str]:
+    """Return a message with its cure for each queue whose messages wait without a consumer.
 
     The workers are not asked again about the `known` queues. While a role or the broker is missing, nothing is known.
     """
@@ -63,10 +61,7 @@ def find_queue_problems(suite: Running, client: redis.Redis, known: Collection[s
         last_tasks: dict[str, str] = entries.fetch_reply(client, "HGETALL", store.USER_QUEUES) or {}
         taken = {*suite.service_queues, *(queue for beat in beats for queue in beat["user_queues"])}
         waiting = _count_unconsumed(suite, client, last_tasks.keys() - taken, known)
-        problems = {
-            queue: _describe_unconsumed(queue, messages, last_tasks[queue]) for queue, messages in waiting.items()
-        }
-        return problems | _describe_shared_queues(beats)
+        return {queue: _describe_unconsumed(queue, length, last_tasks[queue]) for queue, length in waiting.items()}
     return {}
 
 
@@ -114,19 +109,3 @@ def _describe_unconsumed(queue: str, messages: int, task: str) -> str:
         queue=clean(queue),
     )
     return f"{problem} {cure}"
-
-
-def _describe_shared_queues(beats: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Two roles with different tasks on one queue each make dead letters of some of the other's messages."""
-    problems = {}
-    for first, second in combinations(sorted(beats, key=lambda beat: beat["role"]), 2):
-        for queue in first["user_queues"].keys() & second["user_queues"].keys():
-            if first["role"] != second["role"] and first["user_queues"][queue] != second["user_queues"][queue]:
-                problems[queue] = _(
-                    "«{first}» y «{second}» consumen la cola «{queue}» con tareas distintas, así que parte de sus "
-                    "mensajes falla. Dé a cada rol una cola con otro nombre.",
-                    first=clean(first["role"]),
-                    second=clean(second["role"]),
-                    queue=clean(queue),
-                )
-    return problems

@@ -18,6 +18,7 @@ from tests.support.waiting import wait_until
 
 PLATFORM = "plataforma_de_mensajes/app.py"
 RECEPTOR = "receptor_de_callcenter/app.py"
+REPLAY = "python -m experimento dead-letters --resend --yes"
 LOGIN = """
 import os
 from flask import session
@@ -170,34 +171,48 @@ def test_declared_queues_are_consumed_and_any_other_is_named(project, broker, re
         request.addfinalizer(lambda: host.__exit__(None, None, None))
     tasks = {"mail": 'queue="emails"', "routed": "", "foreign": 'queue="logs"', "plain": ""}
     project.append(PLATFORM, "".join(NOTE.format(name=name, options=options) for name, options in tasks.items()))
+    project.append(PLATFORM, '@celery.task(queue="emails")\ndef flaky():\n    open("mended"); mail()')
     project.append(PLATFORM, 'celery.conf.task_routes = {"rout*": "reports", "audit": "auditor"}')
     project.up()
     client = connect(project)
-    calls = "mail.delay(); routed.delay(); plain.apply_async(queue='sms'); plain.apply_async(queue='sms')"
+    calls = "mail.delay(); flaky.delay(); routed.delay(); [plain.apply_async(queue='sms') for _ in range(2)]"
     project.run(f'python -c "from plataforma_de_mensajes.app import *; {calls}"')
     wait_until(lambda: client.llen("ran") == 2, 30)
     assert sorted(client.lrange("ran", 0, -1)) == ["mail platform", "routed platform"]
     (platform,) = (beat for beat in map(json.loads, client.hvals(store.WORKERS)) if beat["role"] == "platform")
     assert (platform["queues"], sorted(platform["user_queues"])) == ({"platform": True}, ["emails", "reports"])
 
+    project.append("mended", "")
+    assert "1 de 1" in wait_until(lambda: client.llen(store.DEAD_LETTERS) and project.run(REPLAY).stdout, 30)
+    assert wait_until(lambda: client.lindex("ran", 2), 30) == "mail platform"
+
     notice = "En la cola «sms» esperan 2 mensajes"
     project.wait_for(notice)
     assert notice in project.run("python -m experimento status").stdout
     project.append(PLATFORM, 'plain.queue = "sms"')
     project.run("python -m experimento restart platform")
-    wait_until(lambda: client.llen("ran") == 4, 30)
+    wait_until(lambda: client.llen("ran") == 5, 30)
     assert "En la cola" not in project.run("python -m experimento status").stdout
     assert project.output().count("En la cola") == 1
     assert project.stop() == Exit.MET
 
 
-def test_a_busy_worker_of_plain_celery_is_a_consumer_and_two_roles_on_one_queue_are_named(project):
+def test_two_roles_that_declare_one_queue_each_run_their_own_tasks(project):
     project.append(PLATFORM, NOTE.format(name="mail", options='queue="emails"'))
     project.append(RECEPTOR, NOTE.format(name="call", options='queue="emails"'))
+    project.up()
+    client = connect(project)
+    send = "[celery.send_task(name, queue='emails') for name in ['mail'] * 10 + ['call'] * 10]"
+    project.run(f'python -c "from monitor.app import celery; {send}"')
+    wait_until(lambda: client.llen("ran") == 20, 60)
+    assert sorted(client.lrange("ran", 0, -1)) == ["call callcenter"] * 10 + ["mail platform"] * 10
+    assert not client.exists(store.DEAD_LETTERS)
+
+
+def test_a_busy_worker_of_plain_celery_is_a_consumer(project):
     project.append("slow.py", "import time, celery as c\napp = c.Celery(task_acks_late=True)")
     project.append("slow.py", "@app.task(name='nap')\ndef nap(): time.sleep(600)")
     project.up()
-    project.wait_for("«callcenter» y «platform» consumen la cola «emails»")
     url = read_supervised(project.folder / "var").broker_url.replace("unix://", "redis+socket://")
     worker = project.start("slow", f"celery -b {url} -A slow worker -l info -P threads -c 1 -Q naps --without-mingle")
     project.wait_for(" ready.", "slow")

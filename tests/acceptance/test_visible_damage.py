@@ -7,7 +7,7 @@ import shutil
 import sqlite3
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 
 import psutil
 import pytest
@@ -133,6 +133,15 @@ def test_a_full_disk_is_called_full(small_disk, plain_redis, launch_suite):  # n
     wait_for_problem(suite, "El log manager no puede escribir", "(disco lleno)")
     filler.unlink()
     wait_until(lambda: "Ana - hola" in suite.read(small_disk / LOGS), 30)
+
+
+def test_status_says_that_the_embedded_brokers_disk_is_full(small_disk, launch_suite):
+    suite = launch_suite(VAR_DIR=str(small_disk / "var")).wait_ready()
+    filler = small_disk / "filler"
+    with suppress(OSError):
+        filler.write_bytes(bytes(shutil.disk_usage(small_disk).total))
+    wait_until(lambda: "disco lleno" in suite.run("status").stdout, 60)
+    filler.unlink()
 
 
 @pytest.mark.parametrize("is_discarded", [False, True])

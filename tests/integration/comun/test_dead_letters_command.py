@@ -83,7 +83,7 @@ def test_the_reason_that_a_worker_wrote_is_told_in_english(environment: dict[str
     shown = dead_letters(environment, "--lang", "en").stdout
     assert "MalformedMessage: a list of 1 to 5000 checks was expected" in shown
     assert "MalformedMessage: not a message: JSONDecodeError" in shown
-    assert "It cannot be replayed: its queue is not one of the suite's" in shown
+    assert "It cannot be replayed: no worker of the suite consumes its queue" in shown
     assert spanish(shown.splitlines()) == []
 
 
@@ -121,7 +121,7 @@ def test_what_cannot_be_replayed_is_kept_and_said(environment: dict[str, str], b
     box.bury(**LETTER | {"queue": "de-otros"})
     shown = dead_letters(environment, "--resend", "--yes").stdout
     assert "recortado" in shown
-    assert "su cola no es de la suite" in shown
+    assert "ningún trabajador de la suite consume su cola" in shown
     assert "Reenviados: 1 de 3." in shown
     assert [letter["queue"] for letter in box.peek()] == ["de-otros", "logs"]
 
