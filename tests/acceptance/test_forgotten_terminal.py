@@ -254,16 +254,18 @@ def test_results_that_the_monitor_trimmed_are_no_loss(room):
     assert (code, "Cumple (solo la aceptación" in output) == (Exit.MET, True), output
 
 
-def test_a_second_log_manager_in_another_folder_is_named_and_loses_nothing(room):
+def test_a_second_log_manager_in_another_folder_is_refused_and_loses_nothing(room):
     room.open_all(but="logs")
     room.simulate("")
     room.open("logs")
+    wait_until(lambda: "│ logs " in room.read_status(), 90, step=1)
     (room.directory / "other").mkdir()
     words = ("celery", "-A", "log_manager.celery", "worker", "--pool=solo", "-Q", "logs")
     room.type("second", *words, LOGS_DIR=str(room.directory / "other"))
-    wait_until(lambda: str(room.directory / "other") in room.read_status(), 90, step=1)
+    assert room.wait("second") == Exit.USAGE
+    assert f"escribe en {room.directory} " in room.output("second")
     code, output = room.run_test("--pause", "50ms")
-    assert (code, "log managers en varias carpetas" in output) == (Exit.MET, True), output
+    assert (code, "Conciliación: perdido 0" in output) == (Exit.MET, True), output
 
 
 def test_a_check_outlasts_the_broker_with_only_the_api_running(room):
