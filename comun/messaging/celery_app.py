@@ -243,7 +243,7 @@ class SuiteCelery(Celery):
     def note_own_tasks(self) -> None:
         """Store that this role has the tasks that declare a queue, in case another role declares that queue too."""
         if names := [name for names in self.list_user_queues().values() for name in names]:
-            self.store.hset(store.TASK_ROLES, mapping=dict.fromkeys(names, self.main))
+            self.store.hset(store.TASK_ROLES, mapping=dict.fromkeys(names, str(self.main)))
 
     def forward_to_owner(self, message: Any) -> bool:
         """Send an unknown task from a user's queue to the role that has it. Return whether there is one.
