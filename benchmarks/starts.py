@@ -17,7 +17,7 @@ import psutil
 
 from comun.config.settings import Settings
 from experimento.faults.catalogue import SandboxKind
-from experimento.faults.sandbox import Sandbox, open_sandbox
+from experimento.faults.inject.sandbox import Sandbox, open_sandbox
 from experimento.processes.waiting import READY, wait_until
 
 KILLED = ("platform", "logs", "api")

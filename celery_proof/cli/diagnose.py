@@ -112,7 +112,7 @@ def command(
         return run_replay(described, replay, options["before"], options["out"], severity=options["severity"])
     for option, is_given in (("--prove", prove), ("--errors", errors), ("--overlaps", overlaps)):
         if is_given:
-            from experimento.faults.support import refuse_on_windows
+            from experimento.faults.inject.support import refuse_on_windows
 
             refuse_on_windows(f"diagnose {option}")
     if described is None or described.is_suite:

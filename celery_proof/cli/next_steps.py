@@ -6,7 +6,7 @@ from comun.config.settings import variable
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import shell_join
-from experimento.faults.support import describe_refusal
+from experimento.faults.inject.support import describe_refusal
 from experimento.journal.worker_records import read_workers
 from experimento.journal.workers import select_current_workers
 from experimento.output.terminal import echo

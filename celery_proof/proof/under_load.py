@@ -20,8 +20,8 @@ from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.trials import Trial
 from experimento.faults.catalogue import Fault
 from experimento.faults.experiment import FaultLoad
+from experimento.faults.inject.sandbox import Sandbox
 from experimento.faults.runner import FaultRun, run_fault
-from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import FaultScope, list_faults
 from experimento.journal.workers import Worker
 from experimento.judgement.masking import NOTHING

@@ -25,7 +25,7 @@ from experimento.discovery.redirects import read_redirect
 from experimento.discovery.repetition import advise_choosing_fields, list_likely_fields, warn_of_fixed_addresses
 from experimento.discovery.toml_text import format_value
 from experimento.exits import Exit
-from experimento.faults.confirmation import Confirmation
+from experimento.faults.inject.confirmation import Confirmation
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.worker_records import read_workers
 from experimento.judgement.fault_signs import HOW_TO_CONFIRM
@@ -204,7 +204,8 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
 
 
 def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
-    from experimento.faults import detection, own_faults, target  # only a file with [monitor] needs them
+    from experimento.faults import target  # only a file with [monitor] needs them
+    from experimento.faults.detect import detection, own_faults
 
     scope = target.FaultScope(settings, system.file, system)
     own_names = [table.name for table in system.tables.own_faults]

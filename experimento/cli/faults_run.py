@@ -27,18 +27,19 @@ from experimento.cli.options.fault_load import plan_load
 from experimento.cli.restart_question import confirm_borrowed_variables
 from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
-from experimento.faults import report, support
-from experimento.faults import sandbox as sandboxes
 from experimento.faults.catalogue import Fault, SandboxKind
-from experimento.faults.detection import estimate_min_seconds
+from experimento.faults.detect.detection import estimate_min_seconds
 from experimento.faults.experiment import FaultLoad, build_experiment
-from experimento.faults.report_json import serialise_fault_run
-from experimento.faults.rerun import choose_deciding_options
+from experimento.faults.inject import sandbox as sandboxes
+from experimento.faults.inject import support
+from experimento.faults.inject.sandbox import Sandbox, open_sandbox
+from experimento.faults.report import document as report
+from experimento.faults.report.json_row import serialise_fault_run
+from experimento.faults.report.rerun import choose_deciding_options
+from experimento.faults.report.translation import translate_fault_run
+from experimento.faults.report.verdict_text import pick_worst_exit
 from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
-from experimento.faults.sandbox import Sandbox, open_sandbox
 from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults, list_running_processes
-from experimento.faults.translation import translate_fault_run
-from experimento.faults.verdict_text import pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (

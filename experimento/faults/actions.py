@@ -10,7 +10,7 @@ An experiment takes its system's lock in its first step, and keeps it until its 
 
 from comun.config.settings import get_user_environment, isolate_environment
 from comun.i18n import language
-from experimento.faults.verdict_text import list_figure_lines
+from experimento.faults.report.verdict_text import list_figure_lines
 
 language.use(language.choose([], get_user_environment()))
 
@@ -33,18 +33,19 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.messages import Role
 from experimento.exits import Exit
-from experimento.faults import detection, own_faults, unloaded_run
-from experimento.faults import report as table
+from experimento.faults import unloaded_run
 from experimento.faults.catalogue import Fault
-from experimento.faults.early_end import EndWatch, make_end_check
+from experimento.faults.detect import detection, own_faults
+from experimento.faults.detect.sign_watch import SignWatch
 from experimento.faults.experiment import RepeatPlan
-from experimento.faults.guard import Guard
-from experimento.faults.injections import INJECTIONS, QUIET, has_records, release_clients, start_load
-from experimento.faults.locks import StepLocks
+from experimento.faults.inject.early_end import EndWatch, make_end_check
+from experimento.faults.inject.guard import Guard
+from experimento.faults.inject.injections import INJECTIONS, QUIET, has_records, release_clients, start_load
+from experimento.faults.inject.locks import StepLocks
+from experimento.faults.inject.support import require_supported
+from experimento.faults.report import document as table
 from experimento.faults.runner import measure_fault
-from experimento.faults.sign_watch import SignWatch
 from experimento.faults.steady_state import is_system_steady, wait_for_steady_suite
-from experimento.faults.support import require_supported
 from experimento.faults.target import FaultScope, get_running_suite
 from experimento.faults.trial import ExperimentState
 from experimento.processes.waiting import wait_until

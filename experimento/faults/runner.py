@@ -21,7 +21,7 @@ from comun.installation import python_command
 from comun.shell import end_command
 from experimento.exits import Exit
 from experimento.faults.catalogue import Fault
-from experimento.faults.detection import estimate_end
+from experimento.faults.detect.detection import estimate_end
 from experimento.faults.experiment import (
     FaultLoad,
     build_experiment,
@@ -30,10 +30,10 @@ from experimento.faults.experiment import (
     read_fault_times,
     read_restart_time,
 )
-from experimento.faults.injections import BURST
-from experimento.faults.journal_times import find_end_times, find_replacement_time
-from experimento.faults.outcome import FaultResult, decide_exit, list_shortfalls, measure_result
-from experimento.faults.sandbox import KILL, Sandbox, start_program
+from experimento.faults.inject.injections import BURST
+from experimento.faults.inject.sandbox import KILL, Sandbox, start_program
+from experimento.faults.report.journal_times import find_end_times, find_replacement_time
+from experimento.faults.report.outcome import FaultResult, decide_exit, list_shortfalls, measure_result
 from experimento.faults.target import STOCK, FaultScope
 from experimento.journal.reader import read_deliveries
 from experimento.journal.rotation import pin_segments

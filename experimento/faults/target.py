@@ -17,13 +17,6 @@ from comun.config.settings import Settings, apply_env_files, get_user_environmen
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.process_start import read_start_time
-from experimento.faults.busy_worker import (
-    catch_running_task,
-    follow_load,
-    kill_busy_process,
-    let_worker_reserve,
-    list_busy_faults,
-)
 from experimento.faults.catalogue import (
     Fault,
     build_application_faults,
@@ -32,7 +25,14 @@ from experimento.faults.catalogue import (
     make_command_fault,
     make_own_fault,
 )
-from experimento.faults.confirmation import Confirmation
+from experimento.faults.inject.busy_worker import (
+    catch_running_task,
+    follow_load,
+    kill_busy_process,
+    let_worker_reserve,
+    list_busy_faults,
+)
+from experimento.faults.inject.confirmation import Confirmation
 from experimento.processes.find import find_instances, is_process_running, is_table_running, require_instance
 from experimento.processes.instance import Instance
 from experimento.processes.pids import find_main_pids, find_pids

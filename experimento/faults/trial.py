@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from comun import files
-from experimento.faults.sign_watch import SignWatch
+from experimento.faults.detect.sign_watch import SignWatch
 from experimento.runs import records
 from experimento.runs.detection import INJECTION, Injection
 from experimento.workload.load import MonotonicClock

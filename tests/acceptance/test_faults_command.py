@@ -151,7 +151,7 @@ def test_what_a_killed_experiment_and_its_guard_left_is_undone_by_the_next(
     suite: Suite, paused: subprocess.Popen[str], tmp_path: Path
 ) -> None:
     descendants = psutil.Process(paused.pid).children(recursive=True)
-    (guard,) = [process for process in descendants if "experimento.faults.guard" in process.cmdline()]
+    (guard,) = [process for process in descendants if "experimento.faults.inject.guard" in process.cmdline()]
     guard.kill()
     paused.kill()
     paused.wait()

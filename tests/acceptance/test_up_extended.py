@@ -10,7 +10,7 @@ import pytest
 from comun import store
 from comun.config.settings import Settings
 from experimento.exits import Exit
-from experimento.faults.injections import INJECTIONS
+from experimento.faults.inject.injections import INJECTIONS
 from experimento.faults.target import FaultScope
 from experimento.supervision.running import read_supervised
 from tests.support.edited_project import Project, copied

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from experimento.faults.sandbox import build_host_prefix
+from experimento.faults.inject.sandbox import build_host_prefix
 from tests.support.waiting import missing
 
 HERE, THERE = "10.0.0.1", "10.0.0.2"

@@ -4,12 +4,12 @@ import shutil
 import sys
 from pathlib import Path
 
-from experimento.faults import sandbox
+from experimento.faults.inject import sandbox
 from tests.support.waiting import missing
 
 
 def library(name: str, directory: Path) -> Path:
-    """Compile `experimento/faults/preload/<name>.c` into a directory; skip where that cannot be."""
+    """Compile `experimento/faults/inject/preload/<name>.c` into a directory; skip where that cannot be."""
     if sys.platform != "linux" or shutil.which("gcc") is None:
         missing(f"{name} needs gcc and LD_PRELOAD")
     return sandbox.compile_library(name, directory)

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from comun.config.settings import Settings
+from experimento.faults.detect.own_faults import Recorder, open_logs
 from experimento.faults.experiment import RepeatPlan
-from experimento.faults.own_faults import Recorder, open_logs
 from experimento.faults.target import FaultScope
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run

@@ -59,7 +59,7 @@ class _Relay(socketserver.BaseRequestHandler):
 
 
 class CuttingProxy(socketserver.ThreadingTCPServer):
-    """Cuts a connection before or after a given request. `experimento.faults.proxy` can only count bytes."""
+    """Cuts a connection before or after a given request. `experimento.faults.inject.proxy` can only count bytes."""
 
     daemon_threads = True
 

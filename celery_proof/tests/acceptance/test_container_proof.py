@@ -12,7 +12,7 @@ from celery_proof.tests.support.composed import composed_app, list_commands
 from celery_proof.tests.support.crashed import LATE, _format_table, list_outcomes
 from experimento.causes.catalogue import Diagnosis
 from experimento.exits import Exit
-from experimento.faults.sandbox import compile_library
+from experimento.faults.inject.sandbox import compile_library
 from experimento.supervision import rollback
 from tests.support import compose, forks
 from tests.support.waiting import wait_until

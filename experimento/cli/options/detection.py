@@ -6,7 +6,7 @@ import click
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
-from experimento.faults.detection import describe_missing_monitor
+from experimento.faults.detect.detection import describe_missing_monitor
 from experimento.faults.experiment import RepeatPlan
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER

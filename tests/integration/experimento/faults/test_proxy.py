@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from experimento.faults.proxy import get_ack_path
+from experimento.faults.inject.proxy import get_ack_path
 from tests.support.waiting import free_port, wait_until
 
 
@@ -29,7 +29,14 @@ class Link:
     def __init__(self, directory: Path, target: int) -> None:
         self.port = free_port()
         self._control = directory / "link.json"
-        argv = [sys.executable, "-m", "experimento.faults.proxy", str(self.port), str(target), str(self._control)]
+        argv = [
+            sys.executable,
+            "-m",
+            "experimento.faults.inject.proxy",
+            str(self.port),
+            str(target),
+            str(self._control),
+        ]
         self.process = subprocess.Popen(argv)
         wait_until(self._listens, 20)
 

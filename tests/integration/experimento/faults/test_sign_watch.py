@@ -11,9 +11,9 @@ import psutil
 import pytest
 
 from comun.clock import Clock
-from experimento.faults import sign_watch
-from experimento.faults.detection import open_source
-from experimento.faults.sign_watch import SignWatch
+from experimento.faults.detect import sign_watch
+from experimento.faults.detect.detection import open_source
+from experimento.faults.detect.sign_watch import SignWatch
 from experimento.faults.target import FaultScope
 from experimento.processes.machine import list_listeners, list_used_ports
 from experimento.runs.detection import read_signs

@@ -19,8 +19,8 @@ from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
+from experimento.faults.inject.sandbox import Sandbox
 from experimento.faults.runner import run_fault
-from experimento.faults.sandbox import Sandbox
 from experimento.judgement.masking import NOTHING
 from experimento.processes.pids import find_pids
 from experimento.supervision import rollback

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from experimento.faults.pairing import SECOND, Arrival, PairingRules, Standing, drop_reprints, pair_lines
+from experimento.faults.detect.pairing import SECOND, Arrival, PairingRules, Standing, drop_reprints, pair_lines
 from experimento.sources import Gap
 from tests.support.self_failing import SelfFailing
 

@@ -9,7 +9,7 @@ import pytest
 from benchmarks import processes
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.outcome import measure_result
+from experimento.faults.report.outcome import measure_result
 from experimento.reports import formats
 from experimento.reports.run_report import list_brief_lines
 from experimento.runs.events import Event, EventKind

@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.faults import report as fault_report
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.experiment import FaultLoad
-from experimento.faults.outcome import measure_result
-from experimento.faults.report_json import serialise_fault_run
+from experimento.faults.report import document as fault_report
+from experimento.faults.report.json_row import serialise_fault_run
+from experimento.faults.report.outcome import measure_result
 from experimento.faults.runner import FaultRun
 from experimento.judgement.fault_signs import list_signs
 from experimento.judgement.measures import measure_run

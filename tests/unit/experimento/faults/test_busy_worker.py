@@ -11,8 +11,8 @@ import pytest
 
 from celery_accounting.event import compose
 from comun.process_start import read_start_time
-from experimento.faults import busy_worker
-from experimento.faults.busy_worker import LoadRequests, RunningTasks
+from experimento.faults.inject import busy_worker
+from experimento.faults.inject.busy_worker import LoadRequests, RunningTasks
 from experimento.journal.workers import Worker
 from experimento.system.reading import read_system
 

@@ -8,7 +8,7 @@ import psutil
 import pytest
 
 from comun.config.settings import Settings
-from experimento.faults.early_end import make_end_check
+from experimento.faults.inject.early_end import make_end_check
 from experimento.faults.target import FaultScope
 from tests.support.waiting import wait_until
 

@@ -18,14 +18,14 @@ from comun.process_start import read_start_time
 from experimento.cli import capacity, capacity_search, faults
 from experimento.cli import load as cli_load
 from experimento.exits import Exit
-from experimento.faults import report as table
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS, build_application_faults
-from experimento.faults.journal_times import find_replacement_time
-from experimento.faults.outcome import measure_result
-from experimento.faults.report_json import serialise_fault_run
+from experimento.faults.report import document as table
+from experimento.faults.report.journal_times import find_replacement_time
+from experimento.faults.report.json_row import serialise_fault_run
+from experimento.faults.report.outcome import measure_result
+from experimento.faults.report.verdict_text import describe_verdict, pick_worst_exit
 from experimento.faults.runner import FaultRun
-from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail

@@ -18,14 +18,14 @@ from comun.ids import new_id
 from comun.messages import Status
 from experimento.cli import faults, faults_run
 from experimento.exits import Exit
-from experimento.faults import report as table
 from experimento.faults.catalogue import FAULTS, Fault
 from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
-from experimento.faults.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
+from experimento.faults.inject.sandbox import Sandbox
+from experimento.faults.report import document as table
+from experimento.faults.report.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
+from experimento.faults.report.verdict_text import describe_verdict, pick_worst_exit
 from experimento.faults.runner import FaultRun
-from experimento.faults.sandbox import Sandbox
 from experimento.faults.target import STOCK, FaultScope
-from experimento.faults.verdict_text import describe_verdict, pick_worst_exit
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.wording import explain_assumption

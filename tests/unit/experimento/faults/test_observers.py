@@ -12,10 +12,11 @@ from comun import secrets
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
-from experimento.faults import detection, target
-from experimento.faults.observers import ReportedState
-from experimento.faults.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
-from experimento.faults.observers.url import StateUrl, SuiteTarget, classify_response
+from experimento.faults import target
+from experimento.faults.detect import detection
+from experimento.faults.detect.observers import ReportedState
+from experimento.faults.detect.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
+from experimento.faults.detect.observers.url import StateUrl, SuiteTarget, classify_response
 from experimento.faults.target import FaultScope
 from experimento.system.file.fault_tables import Monitor
 from experimento.workload.load import MonotonicClock

@@ -15,9 +15,9 @@ from experimento.capacity.search import Capacity, LoadProbe
 from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.outcome import measure_result
-from experimento.faults.report import build_row, format_summary_line
-from experimento.faults.report_json import serialise_fault_run
+from experimento.faults.report.document import build_row, format_summary_line
+from experimento.faults.report.json_row import serialise_fault_run
+from experimento.faults.report.outcome import measure_result
 from experimento.faults.runner import FaultRun
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.measures import measure_run

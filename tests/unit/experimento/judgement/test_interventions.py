@@ -8,7 +8,7 @@ from comun.store.receptor_choice import BEAT_FIELD, Choice, find_replaced_compon
 from experimento.capacity.report import WarmUp, render_page, summarize_search
 from experimento.capacity.search import Capacity, LoadProbe
 from experimento.exits import Exit
-from experimento.faults import report as fault_report
+from experimento.faults.report import document as fault_report
 from experimento.judgement.summary import summarize
 from experimento.output import terminal
 from experimento.reports.formats import render

@@ -6,9 +6,9 @@ import pytest
 
 from experimento.capacity import report as capacity_report
 from experimento.capacity.search import Capacity, LoadProbe
-from experimento.faults import report as fault_report
-from experimento.faults.report_json import serialise_fault_run
-from experimento.faults.verdict_text import describe_verdict
+from experimento.faults.report import document as fault_report
+from experimento.faults.report.json_row import serialise_fault_run
+from experimento.faults.report.verdict_text import describe_verdict
 from experimento.reports.formats import FORMATS, render
 from experimento.reports.judge_folder import judge_folder
 from experimento.workload.run import FinishedRun

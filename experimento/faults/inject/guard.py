@@ -1,7 +1,7 @@
 """Undo the fault of a process as soon as its experiment dies, even by `kill -9`.
 
 The guard is a shell that waits on a pipe from the experiment. A line dismisses it. If the pipe closes without one, it
-runs `python -m experimento.faults.guard HISTORY PID`, which replays the undo records in the folder HISTORY.
+runs `python -m experimento.faults.inject.guard HISTORY PID`, which replays the undo records in the folder HISTORY.
 """
 
 import os
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from comun.config.settings import get_user_environment, isolate_environment
 from comun.installation import WORK_DIR, python_command
-from experimento.faults.locks import StepLocks
+from experimento.faults.inject.locks import StepLocks
 from experimento.supervision import rollback
 from experimento.supervision.fault_events import FaultInProgress
 
@@ -26,7 +26,7 @@ class Guard:
 
     def __init__(self, history: Path) -> None:
         """Start it in its own session, so that it outlives this process's group. Raises OSError."""
-        command = python_command("experimento.faults.guard", str(history.resolve()), str(os.getpid()))
+        command = python_command("experimento.faults.inject.guard", str(history.resolve()), str(os.getpid()))
         self._shell = subprocess.Popen(
             ["/bin/sh", "-c", _SCRIPT, "sh", *command],
             cwd=WORK_DIR,

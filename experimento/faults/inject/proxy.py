@@ -1,4 +1,4 @@
-"""A fault-injecting TCP proxy for the broker: `python -m experimento.faults.proxy PORT TO CONTROL`.
+"""A fault-injecting TCP proxy for the broker: `python -m experimento.faults.inject.proxy PORT TO CONTROL`.
 
 The proxy polls the JSON file CONTROL for its mode. Unlike netem, it needs no privileges or kernel modules.
 """

@@ -2,7 +2,7 @@
 
 `runner.py` injects each fault under a load, and returns a `FaultRun` with its verdict. This file decides nothing. It
 arranges the figures in a document, which `experimento/output/` renders. `outcome.decide_exit` decides whether a fault
-is "Met", and `verdict_text.py` says why. `report_json.py` writes `faults.json`.
+is "Met", and `verdict_text.py` says why. `json_row.py` writes `faults.json`.
 """
 
 from collections.abc import Mapping, Sequence
@@ -19,9 +19,8 @@ from experimento.comparison.sides import StoredFault
 from experimento.comparison.statements import find_inject_command
 from experimento.exits import Exit
 from experimento.faults.experiment import FaultLoad
-from experimento.faults.outcome import Phase
-from experimento.faults.runner import FaultRun
-from experimento.faults.verdict_text import (
+from experimento.faults.report.outcome import Phase
+from experimento.faults.report.verdict_text import (
     STATES,
     TONES,
     build_next_step,
@@ -36,6 +35,7 @@ from experimento.faults.verdict_text import (
     pick_worst_exit,
     quote_whole,
 )
+from experimento.faults.runner import FaultRun
 from experimento.judgement.detection import Detection
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary

@@ -12,13 +12,12 @@ from comun import files
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.faults.catalogue import Fault
-from experimento.faults.detection import create_observations, open_source, resolve_monitor
-from experimento.faults.experiment import RepeatPlan
-from experimento.faults.observers import SHOWN, MonitorView
-from experimento.faults.observers.arrivals import LoggedEvents, LogObserver, ReportedEvents
-from experimento.faults.observers.log import Log, open_log, quote_line
-from experimento.faults.observers.observer import StateObserver, describe_gap, is_blind
-from experimento.faults.pairing import (
+from experimento.faults.detect.detection import create_observations, open_source, resolve_monitor
+from experimento.faults.detect.observers import SHOWN, MonitorView
+from experimento.faults.detect.observers.arrivals import LoggedEvents, LogObserver, ReportedEvents
+from experimento.faults.detect.observers.log import Log, open_log, quote_line
+from experimento.faults.detect.observers.observer import StateObserver, describe_gap, is_blind
+from experimento.faults.detect.pairing import (
     SECOND,
     Arrival,
     LogEvent,
@@ -29,6 +28,7 @@ from experimento.faults.pairing import (
     measure_union,
     pair_lines,
 )
+from experimento.faults.experiment import RepeatPlan
 from experimento.faults.target import FaultScope
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs import detection

@@ -18,14 +18,14 @@ from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.store import heartbeat
 from experimento.faults.catalogue import Fault
+from experimento.faults.detect.observers import MonitorView
+from experimento.faults.detect.observers.log import Log, MonitorLog, StatePatterns, open_log
+from experimento.faults.detect.observers.observer import StateObserver
+from experimento.faults.detect.observers.panel import SuitePanel
+from experimento.faults.detect.observers.url import StateUrl, SuiteTarget
+from experimento.faults.detect.repetition import MOST_UNOBSERVED, Controls, Repeater
 from experimento.faults.experiment import FaultLoad, RepeatPlan
-from experimento.faults.observers import MonitorView
-from experimento.faults.observers.log import Log, MonitorLog, StatePatterns, open_log
-from experimento.faults.observers.observer import StateObserver
-from experimento.faults.observers.panel import SuitePanel
-from experimento.faults.observers.url import StateUrl, SuiteTarget
-from experimento.faults.outcome import SPAN, STABLE_TIME
-from experimento.faults.repetition import MOST_UNOBSERVED, Controls, Repeater
+from experimento.faults.report.outcome import SPAN, STABLE_TIME
 from experimento.faults.target import FaultScope, get_running_suite, list_faults
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted

@@ -148,7 +148,7 @@ def _run_proxy(box: Sandbox) -> Iterator[None]:
     control = box.var_dir / rollback.FOLDER / CONTROL
     files.replace(control, json.dumps({"mode": "pass"}))
     proxy_port = find_free_port()
-    argv = python_command("experimento.faults.proxy", str(proxy_port), str(port), str(control))
+    argv = python_command("experimento.faults.inject.proxy", str(proxy_port), str(port), str(control))
     with _run_program(box, broker.argv, port), _run_program(box, argv, proxy_port):
         box.variables["BROKER_URL"] = f"redis://:{broker.password}@127.0.0.1:{proxy_port}/0"
         yield

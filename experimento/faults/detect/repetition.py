@@ -10,8 +10,8 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
 
-from experimento.faults.observers import ReportedState
-from experimento.faults.observers.observer import StateChange, StateObserver, describe_gap, is_blind
+from experimento.faults.detect.observers import ReportedState
+from experimento.faults.detect.observers.observer import StateChange, StateObserver, describe_gap, is_blind
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
 Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end

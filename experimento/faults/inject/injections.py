@@ -23,9 +23,9 @@ from comun.installation import WORK_DIR, python_command
 from comun.reasons import describe_error
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
-from experimento.faults.busy_worker import wait_for_running_task
-from experimento.faults.proxy import get_ack_path
-from experimento.faults.sandbox import CABLE, CLOCK, CONTROL, KILL, SLOW
+from experimento.faults.inject.busy_worker import wait_for_running_task
+from experimento.faults.inject.proxy import get_ack_path
+from experimento.faults.inject.sandbox import CABLE, CLOCK, CONTROL, KILL, SLOW
 from experimento.faults.target import FaultTarget
 from experimento.processes.find import require_instance
 from experimento.processes.restart_plan import plan_restart

@@ -1,6 +1,6 @@
 """Put the verdict of `faults run` into words: its headline, a checklist of its reasons, and the next step.
 
-`outcome.decide_exit` has decided the verdict, and `report.py` places these words. A fault is "Met" if its load meets
+`outcome.decide_exit` has decided the verdict, and `document.py` places these words. A fault is "Met" if its load meets
 the *requirements*, such as `masked>=99%`, and the system meets two *conditions*: it recovers in time, and it ends with
 every process ready. A failed condition is a *shortfall*. A *doubt* is missing evidence.
 """
@@ -14,7 +14,7 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
-from experimento.faults.outcome import FaultResult, is_unobserved
+from experimento.faults.report.outcome import FaultResult, is_unobserved
 from experimento.faults.runner import FaultRun
 from experimento.judgement.circumstances import list_caveats
 from experimento.judgement.detection import Detection

@@ -1,0 +1,1 @@
+"""Observe a fault: its signs, and when the monitor reports it."""

@@ -1,0 +1,1 @@
+"""Break a system and repair it: the injections, their confirmation, locks and sandboxes."""

@@ -1,0 +1,1 @@
+"""Judge a fault's run, and write its verdict, page and JSON."""
