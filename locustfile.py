@@ -40,6 +40,7 @@ from comun.i18n import language
 from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.output.progress import make_console
+from experimento.reports.judge_folder import judge_folder
 from experimento.reports.run_report import print_report
 from experimento.runs import records
 from experimento.runs.records import RUNS, Record, RequestOutcome
@@ -48,7 +49,7 @@ from experimento.system.reading import System
 from experimento.system.request.answers import Answer, read_answer
 from experimento.system.suite import load_suite_system
 from experimento.workload.client import classify_error
-from experimento.workload.run import conclude_run, get_settle_timeout
+from experimento.workload.run import get_settle_timeout, reconcile_run
 
 language.start([])  # use the environment's language; the imports below translate texts at import time
 
@@ -194,7 +195,8 @@ def stop(environment: Environment, **__: Any) -> None:
         settings = Settings.load()
         evidence = make_evidence(load_suite_system(settings, environment.host), settings)
         completed = records.read_records(folder)  # of every worker
-        summary = conclude_run(folder, plan, completed, evidence, make_console(), longest=get_settle_timeout(settings))
+        reconcile_run(folder, plan, completed, evidence, make_console(), longest=get_settle_timeout(settings))
+        summary = judge_folder(folder, ())
     except AccessDenied as exc:
         click.echo(str(exc), err=True)
         environment.process_exit_code = int(Exit.DENIED)

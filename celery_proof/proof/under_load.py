@@ -19,10 +19,11 @@ from experimento.causes.catalogue import Diagnosis
 from experimento.causes.findings import Finding, from_documents, to_document
 from experimento.causes.trials import Trial
 from experimento.faults.catalogue import Fault
-from experimento.faults.experiment import FaultLoad
 from experimento.faults.inject.sandbox import Sandbox
-from experimento.faults.runner import FaultRun, run_fault
-from experimento.faults.target import FaultScope, list_faults
+from experimento.faults.plan import ExperimentPlan, FaultLoad
+from experimento.faults.report.fault_run import FaultRun
+from experimento.faults.runner import run_fault
+from experimento.faults.target import ApplicationTarget, list_faults
 from experimento.journal.workers import Worker
 from experimento.judgement.masking import NOTHING
 from experimento.processes.find import is_table_running, require_instance
@@ -84,7 +85,7 @@ class LoadRunner:
     """Runs faults under load, and writes their runs into the diagnosis's `folder`."""
 
     def __init__(self, system: System, settings: Settings, history_folder: Path, folder: Path) -> None:
-        variables = FaultScope(settings, system.file.resolve()).environment
+        variables = ApplicationTarget(settings, system.file.resolve(), system).environment
         self._sandbox = Sandbox(history_folder, settings, variables=variables)
         self._system = system
         self._folder = folder
@@ -95,7 +96,7 @@ class LoadRunner:
                 check_single_broker(self._system)
             except SuiteError as exc:
                 return Proof(step.trial, step.fault.name, error=str(exc))
-        fault_run = run_fault(step.fault, load, self._sandbox, self._folder / step.fault.name)
+        fault_run = run_fault(ExperimentPlan(step.fault, load, self._folder / step.fault.name), self._sandbox)
         return summarize_proof(step.trial, fault_run, self._folder)
 
 

@@ -204,18 +204,18 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
 
 
 def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
-    from experimento.faults import target  # only a file with [monitor] needs them
-    from experimento.faults.detect import detection, own_faults
+    from experimento.faults.detect import detection, own_faults  # only a file with [monitor] needs them
+    from experimento.faults.target import ApplicationTarget
 
-    scope = target.FaultScope(settings, system.file, system)
+    target = ApplicationTarget(settings, system.file, system)
     own_names = [table.name for table in system.tables.own_faults]
     for name in own_names:
         try:
-            yield from own_faults.check_logs(scope, scope.fault(name))
+            yield from own_faults.check_logs(target, target.find_fault(name))
         except SuiteError as exc:
             yield False, f"[[fault]] {name}: {exc}"
     if not own_names or len(own_names) < len(system.tables.fault):
-        passed, message = detection.check_monitor(scope)
+        passed, message = detection.check_monitor(target)
         yield passed, f"[monitor] {message}"
 
 

@@ -48,7 +48,7 @@ _recovers_option = localized.option(
     subcommand_metavar=N_("ORDEN [ARGUMENTOS]..."),
     help=N_("""Inyecta fallos bajo carga y mide la disponibilidad, las pérdidas y la recuperación.
 
-    Cada fallo es un experimento de Chaos Toolkit. Por omisión se ejecuta en una suite temporal.
+    Por omisión, cada fallo se inyecta en una suite temporal.
     En Windows, la mayoría de los ejemplos necesita WSL: «faults list» dice qué fallos funcionan sin él.
 
     \b

@@ -29,17 +29,25 @@ from experimento.comparison.suggestion import suggest_comparison
 from experimento.exits import Exit
 from experimento.faults.catalogue import Fault, SandboxKind
 from experimento.faults.detect.detection import estimate_min_seconds
-from experimento.faults.experiment import FaultLoad, build_experiment
+from experimento.faults.export import build_experiment
 from experimento.faults.inject import sandbox as sandboxes
 from experimento.faults.inject import support
 from experimento.faults.inject.sandbox import Sandbox, open_sandbox
+from experimento.faults.plan import ExperimentPlan, FaultLoad
 from experimento.faults.report import document as report
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
 from experimento.faults.report.rerun import choose_deciding_options
 from experimento.faults.report.translation import translate_fault_run
 from experimento.faults.report.verdict_text import pick_worst_exit
-from experimento.faults.runner import FaultRun, make_unsupported_error, run_fault
-from experimento.faults.target import STOCK, FaultScope, describe_missing_fault, list_faults, list_running_processes
+from experimento.faults.runner import run_fault
+from experimento.faults.target import (
+    STOCK,
+    ApplicationTarget,
+    describe_missing_fault,
+    list_faults,
+    list_running_processes,
+)
 from experimento.interrupt import interrupt_on_signals
 from experimento.output.document import Table
 from experimento.output.terminal import (
@@ -105,9 +113,7 @@ def print_experiment(ctx: click.Context, *, name: str, described: System | None,
     (fault,), load = plan_load(ctx, [_find_fault(name, system, processes)], system)
     file = system.file.resolve() if system else None
     folder = out / (f"faults-{name}-{fault_history.key(file)}" if file else f"faults-{name}")
-    document = build_experiment(
-        fault, load, str(folder.resolve()), file=file, var_dir=Settings.load().var_dir.resolve()
-    )
+    document = build_experiment(ExperimentPlan(fault, load, folder.resolve()), Settings.load().var_dir.resolve(), file)
     click.echo(json.dumps(document, ensure_ascii=False, indent=1))
     return Exit.MET
 
@@ -140,7 +146,7 @@ def run_named_faults(
         if stock and not fault.of_any:
             raise click.UsageError(_("«{name}» no se puede hacer con --stock.", name=fault.name))
         if why := sandboxes.find_missing_prerequisite(fault.place):
-            raise make_unsupported_error(fault, why)
+            raise support.make_unsupported_error(fault, why)
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
     return _run_faults(*plan_load(ctx, faults, None, stock=stock), out, here=here, program=program)
@@ -288,9 +294,8 @@ def _run_locked_faults(
                 for fault in group:
                     echo(_("{name}: {title}…", name=fault.name, title=fault.title))
                     times = 1 + sum(earlier.fault.name == fault.name for earlier in results)
-                    fault_run = run_fault(
-                        fault, load, box, folder / (fault.name if times == 1 else f"{fault.name}-{times}")
-                    )
+                    fault_folder = folder / (fault.name if times == 1 else f"{fault.name}-{times}")
+                    fault_run = run_fault(ExperimentPlan(fault, load, fault_folder), box)
                     results.append(fault_run)
                     print_document(report.build_progress(fault_run))
                     _write_reports(results, load, folder, system)
@@ -309,8 +314,8 @@ def _open_target(
     kind: SandboxKind, settings: Settings, *, here: bool, program: Sequence[str], system: System | None
 ) -> Iterator[Sandbox]:
     if system:  # already running, in its own environment
-        history = fault_history.folder(settings.var_dir, system.file)
-        yield Sandbox(history, settings, variables=FaultScope(settings, system.file.resolve()).environment)
+        target = ApplicationTarget(settings, system.file.resolve(), system)
+        yield Sandbox(target.history, settings, variables=target.environment)
         return
     if here:
         suite = require_running_suite(settings)

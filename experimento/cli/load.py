@@ -60,7 +60,7 @@ if TYPE_CHECKING:
 @localized.option("--folder-in", "told", type=click.Path(path_type=Path), hidden=True)  # lets the panel find the run
 @localized.option("--from-panel", is_flag=True, hidden=True)
 @localized.option("--clock-step", type=Seconds(60, 86_400), hidden=True)  # passed by `faults` for a clock jump
-@localized.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`: its requirements are allowed
+@localized.option("--with-fault", is_flag=True, hidden=True)  # passed by `faults`
 @localized.option("--until-stopped", is_flag=True, hidden=True)  # passed by `faults` for a repeated fault
 @click.pass_context
 def command(
@@ -91,7 +91,7 @@ def command(
     from experimento.comparison.suggestion import suggest_comparison
     from experimento.reports.judge_folder import get_default_requirements
     from experimento.workload.next_step import describe_next_step
-    from experimento.workload.run import RunSpec, run_and_report
+    from experimento.workload.run import RunSpec, open_run, run_and_report
 
     spec = RunSpec(
         model=build_load_model(arrival_option, model),
@@ -107,6 +107,9 @@ def command(
         connection_mode=choose_connection_mode(ctx, is_open=bool(arrival_option)),
         is_from_panel=from_panel,
     )
+    if with_fault:  # the experiment judges the run, once it has the fault's times
+        with open_run(spec, settings, out=out, name=name, told=told) as (run, folder):
+            return Exit.INTERRUPTED if run.record(folder).interrupted else Exit.MET
     done = run_and_report(spec, settings, out=out, name=name, told=told)
     records = done.attack.records
     if not told and (step := describe_next_step(done.summary, spec, language.command(), sys.argv[1:], records)):

@@ -18,7 +18,7 @@ from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import Change
 from experimento.exits import Exit
 from experimento.judgement.detection import Detection, read_detection
-from experimento.judgement.masking import ActiveFault, list_active_faults, select_requests
+from experimento.judgement.masking import InjectionTimes, list_active_faults, select_requests
 from experimento.judgement.measures import flag_within_limit
 from experimento.judgement.time_without_service import measure_outages
 from experimento.judgement.witness_times import assume_earliest_ends
@@ -336,7 +336,7 @@ def _compare_outages(test: JudgedSides, _requirement: Requirement | None) -> Cha
     return _compare_outages_beyond(test, _measure_time_to_inject)
 
 
-def _compare_outages_beyond(test: JudgedSides, measure_delay: Callable[[ActiveFault], int]) -> Change:
+def _compare_outages_beyond(test: JudgedSides, measure_delay: Callable[[InjectionTimes], int]) -> Change:
     """Compare the outages, allowing for a part of each that the tool took."""
     resolution = max(judged.summary["time_without_service"]["resolution"] for judged in test.runs)
     before, after = (_Times(_list_seen_outage_times(side), list_outage_times(side)) for side in test.sides)
@@ -352,15 +352,15 @@ def _list_seen_outage_times(side: Side) -> list[float]:
     ]
 
 
-def _measure_time_to_inject(fault: ActiveFault) -> int:
+def _measure_time_to_inject(fault: InjectionTimes) -> int:
     return fault.injected - fault.started
 
 
-def _measure_time_to_undo(fault: ActiveFault) -> int:
+def _measure_time_to_undo(fault: InjectionTimes) -> int:
     return fault.undoing - fault.started
 
 
-def _measure_extra_delay(test: JudgedSides, measure_delay: Callable[[ActiveFault], int]) -> float:
+def _measure_extra_delay(test: JudgedSides, measure_delay: Callable[[InjectionTimes], int]) -> float:
     """Return how much longer the tool typically took before the change than after it."""
     if not test.has_faults:  # the system made them itself
         return 0.0

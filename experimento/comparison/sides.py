@@ -105,7 +105,7 @@ def _list_runs(folder: Path) -> list[Path]:
 
 def _read_compared_run(folder: Path) -> ComparedRun:
     fault_folder = folder.parent
-    is_of_fault = (fault_folder / "journal.json").exists()
+    is_of_fault = (fault_folder / records.POINTER).is_file()
     faults = _read_faults(fault_folder.parent / _FAULTS) if is_of_fault else {}
     return ComparedRun(read_run(folder), faults.get(fault_folder.name))
 

@@ -1,1 +1,1 @@
-"""Fault injection: the fault catalogue, Chaos Toolkit experiments, sandboxes and the measurement of each outcome."""
+"""Fault injection: `procedure.run_experiment` tells the story of one experiment, and `runner.run_fault` runs it."""

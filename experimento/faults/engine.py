@@ -1,37 +1,43 @@
-"""`python -m experimento.faults.engine EXPERIMENT JOURNAL [HISTORY LOCK PID]`: run an experiment with Chaos Toolkit.
+"""`python -m experimento.faults.engine FOLDER LOCK PID`: run the experiment that is planned in FOLDER.
 
-It runs in a separate process because Chaos Toolkit installs its own signal handlers, and because killing it is the most
-reliable way to stop it. The parent then undoes the fault (`experimento.supervision.rollback`).
-A parent that holds the lock of the folder HISTORY passes its descriptor as LOCK, and its own PID.
+It has a process of its own, because killing that is the most reliable way to stop it. Its parent, PID, then undoes the
+fault. LOCK is the descriptor of the system's lock, which both hold.
 """
 
-import json
 import os
 import sys
 import threading
+import traceback
 from contextlib import suppress
+from dataclasses import asdict
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import psutil
-from chaoslib.experiment import run_experiment
 
 from comun import files
 from comun.config.settings import isolate_environment
 from comun.i18n import language
 from comun.secrets import mask
 from comun.shell import kill_descendants
-from experimento.supervision.fault_events import adopt_lock
+from experimento.faults.plan import OUTCOME, PLAN, EngineResult, ExperimentPlan
+from experimento.faults.procedure import run_experiment
+from experimento.faults.target import find_configured_target
+from experimento.runs import records
+from experimento.runs.validation import make_adapter
 
 
-def main(experiment: Path, journal: Path) -> None:
+def main(folder: Path) -> None:
     isolate_environment()
-    result = run_experiment(files.read_json(experiment), settings={})
-    for run in (*result.get("run", ()), *result.get("rollbacks", ())):
-        if "exception" in run:
-            run["exception"] = [mask(line) for line in run["exception"]]
-    files.replace(journal, json.dumps(result, default=str))
+    plan = make_adapter(ExperimentPlan).validate_python(files.read_json(folder / PLAN))
+    try:
+        result = EngineResult(run_experiment(find_configured_target(), plan))
+    except Exception as exc:  # noqa: BLE001 - whatever went wrong, the report names it
+        sys.stderr.write(mask(traceback.format_exc()))
+        errors = (str(exc) or type(exc).__name__, *getattr(exc, "__notes__", ()))
+        result = EngineResult(errors=tuple(map(mask, errors)))
+    records.write_document(folder / OUTCOME, asdict(result))
 
 
 def _exit_after(parent: int) -> None:
@@ -44,8 +50,8 @@ def _exit_after(parent: int) -> None:
 
 if __name__ == "__main__":
     language.start(sys.argv)
-    if sys.argv[3:]:
-        adopt_lock(Path(sys.argv[3]), int(sys.argv[4]))
-    if sys.argv[5:] and sys.platform == "win32":  # Linux sends a signal instead
-        threading.Thread(target=_exit_after, args=(int(sys.argv[5]),), name="parent", daemon=True).start()
-    main(Path(sys.argv[1]), Path(sys.argv[2]))
+    if sys.platform == "win32":  # no lock is inherited there, and no signal tells of the parent's death
+        threading.Thread(target=_exit_after, args=(int(sys.argv[3]),), name="parent", daemon=True).start()
+    else:
+        os.set_inheritable(int(sys.argv[2]), False)  # a worker that a fault starts again would keep the lock
+    main(Path(sys.argv[1]))

@@ -8,7 +8,7 @@ from comun.errors import StoreUnavailable
 from comun.ids import get_key
 from comun.messages import QUEUES
 from comun.store.outbox import Outbox
-from experimento.faults.target import get_running_suite
+from experimento.faults.inject.injector import get_running_suite
 from experimento.processes.find import is_table_running
 from experimento.processes.waiting import wait_until
 from experimento.runs.records import RequestOutcome

@@ -16,7 +16,7 @@ from comun.i18n.language import N_, _
 from comun.stats.intervals import ALPHA
 from comun.text import clean
 from experimento.judgement.detection import HOUR, bound_false_alarm_rate
-from experimento.judgement.masking import ActiveFault, flag_during_faults, list_active_faults
+from experimento.judgement.masking import InjectionTimes, flag_during_faults, list_active_faults
 from experimento.judgement.measures import Measures, count_unknown_outcomes, flag_unjudged
 from experimento.judgement.time_without_service import SLOW_FACTOR, STALL, measure_outages
 from experimento.judgement.value_counts import MOST_LISTED
@@ -129,7 +129,7 @@ def _list_alarmed(record: FaultRecord) -> list[int]:
     return list(waits)
 
 
-def _iter_request_signs(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> Iterator[tuple[int, str]]:
+def _iter_request_signs(run: Run, measures: Measures, faults: Sequence[InjectionTimes]) -> Iterator[tuple[int, str]]:
     """Yield the number of each injection that the requests show, and how.
 
     An `undo` that restarts a server breaks requests by itself, so only what went wrong before it counts.

@@ -28,7 +28,7 @@ _SPACINGS = 10  # so does a run of served requests this many times longer than w
 _NEVER = 2**62
 
 
-class ActiveFault(NamedTuple):
+class InjectionTimes(NamedTuple):
     """The times of one injection."""
 
     started: int  # the injection began
@@ -50,11 +50,11 @@ class Masking(NamedTuple):
         return self.during | self.stray
 
 
-def list_active_faults(run: Run) -> list[ActiveFault]:
+def list_active_faults(run: Run) -> list[InjectionTimes]:
     """Return the run's injections in time order."""
     if run.detection:
         return [
-            ActiveFault(start.earliest, start.latest, end.earliest, end.latest, end.reported_at or 0)
+            InjectionTimes(start.earliest, start.latest, end.earliest, end.latest, end.reported_at or 0)
             for start, end in run.detection.list_periods()
         ]
     last = max((record.intended + 1 for record in run.records), default=0)
@@ -71,7 +71,7 @@ def list_active_faults(run: Run) -> list[ActiveFault]:
                 injected = run.injection["injected"]
                 undoing = run.injection["undoing"] or _NEVER
                 undoing = undoing if undoing - injected >= INSTANT else injected + DEFAULT_HOLD
-            faults.append(ActiveFault(event.at, injected, undoing, max(undone, min(undoing, last))))
+            faults.append(InjectionTimes(event.at, injected, undoing, max(undone, min(undoing, last))))
     return faults
 
 
@@ -143,13 +143,13 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
     return _("no consta cuánto tardó la inyección, y desde la primera petición fallida no se alcanza el objetivo")
 
 
-def _pair_with_recoveries(faults: list[ActiveFault], measures: Measures) -> list[tuple[ActiveFault, int]]:
+def _pair_with_recoveries(faults: list[InjectionTimes], measures: Measures) -> list[tuple[InjectionTimes, int]]:
     limits = [*(fault.started for fault in faults), _NEVER][1:]
     pairs = zip(faults, limits, strict=True)
     return [(fault, min(limit, _find_recovery_time(fault, limit, measures))) for fault, limit in pairs]
 
 
-def _find_recovery_time(fault: ActiveFault, limit: int, measures: Measures) -> int:
+def _find_recovery_time(fault: InjectionTimes, limit: int, measures: Measures) -> int:
     """Return when the component worked again.
 
     If requests were failing around the undo, it is the end of that outage: `undo` may return, and the monitor may

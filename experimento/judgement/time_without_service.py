@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from experimento.judgement.added_answers import are_answers_comparable
-from experimento.judgement.masking import ActiveFault, list_active_faults
+from experimento.judgement.masking import InjectionTimes, list_active_faults
 from experimento.judgement.measures import Measures, count_as_served, flag_unjudged, measure_run
 from experimento.judgement.models import ServiceGap, TimeWithoutService
 from experimento.judgement.witness_times import assume_earliest_ends, is_work_untimed
@@ -44,7 +44,7 @@ _STABLE_TIME = 2_000_000  # of service, after which a further burst is another o
 class Outage(NamedTuple):
     """What the clients saw of one injection. The three durations are infinite if service was not seen to return."""
 
-    fault: ActiveFault
+    fault: InjectionTimes
     start: float  # the injection, unless the longest outage began later
     first_return: float  # when service returned for the first time
     parts: int  # the outages that followed this injection; the durations are those of the longest
@@ -191,7 +191,7 @@ def _round_if_finite(time: float) -> int | None:
     return None if time == inf else round(time)
 
 
-def _reopen_maintenance(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> tuple[Run, Measures]:
+def _reopen_maintenance(run: Run, measures: Measures, faults: Sequence[InjectionTimes]) -> tuple[Run, Measures]:
     """Put back the requests of the maintenance windows that meet a fault. Its outage is excused, but it took place."""
     load_start = min((record.intended for record in run.records), default=0)
 
@@ -207,7 +207,7 @@ def _reopen_maintenance(run: Run, measures: Measures, faults: Sequence[ActiveFau
     return run, measure_run(run)
 
 
-def _read_requests(run: Run, measures: Measures, faults: Sequence[ActiveFault]) -> _Requests:
+def _read_requests(run: Run, measures: Measures, faults: Sequence[InjectionTimes]) -> _Requests:
     """Return the requests with their symptoms. With a usual p90 of 0.5 s, an answer is late after 1.5 s."""
     records = run.counted
     lag = np.array([record.lag or 0 for record in records], float)  # the generator's delay is not the service's
@@ -239,7 +239,7 @@ def _read_requests(run: Run, measures: Measures, faults: Sequence[ActiveFault]) 
     return _Requests(sent, ended, due, is_good, is_late, symptoms, float(median))
 
 
-def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[ActiveFault]) -> Flags:
+def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[InjectionTimes]) -> Flags:
     """Flag the requests around an injection after which nobody got an answer for a while.
 
     A pause of half a second is then seen. A failover that adds as much to each request is no outage.
@@ -253,7 +253,7 @@ def _flag_stalled(sent: Floats, answer_times: Floats, faults: Sequence[ActiveFau
 
 
 def _learn_symptom(
-    flags: Flags, requests: _Requests, faults: Sequence[ActiveFault], windows: Sequence[Flags]
+    flags: Flags, requests: _Requests, faults: Sequence[InjectionTimes], windows: Sequence[Flags]
 ) -> _Symptom:
     """Learn how common a symptom is from the requests that met neither a fault nor its outage.
 
@@ -281,7 +281,7 @@ def _learn_symptom(
 
 
 def _find_symptom_bursts(
-    symptom: _Symptom, rows: NDArray[np.intp], requests: _Requests, fault: ActiveFault, odds: float
+    symptom: _Symptom, rows: NDArray[np.intp], requests: _Requests, fault: InjectionTimes, odds: float
 ) -> Sequence[Burst]:
     """Return a symptom's bursts among these rows. They most likely begin with the injection, or with the undo."""
     failed = symptom.flags[rows]
@@ -298,7 +298,9 @@ def _find_symptom_bursts(
     return find_bursts(failed, symptom.usual_share, costs)
 
 
-def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, fault: ActiveFault) -> Iterator[_Candidate]:
+def _iter_candidates(
+    symptom: _Symptom, window: Flags, requests: _Requests, fault: InjectionTimes
+) -> Iterator[_Candidate]:
     """Yield each stretch of a symptom that may be an outage.
 
     A service fails 6 times in a row before the fault. Long after the injection, it takes 13 failures to be certain.
@@ -334,7 +336,7 @@ def _iter_candidates(symptom: _Symptom, window: Flags, requests: _Requests, faul
             yield _Candidate(start, noticed, _locate_end(scattered, window, requests), confidence, is_burst=False)
 
 
-def _list_outage_starts(fault: ActiveFault, candidates: Sequence[_Candidate]) -> list[float]:
+def _list_outage_starts(fault: InjectionTimes, candidates: Sequence[_Candidate]) -> list[float]:
     """Return the injection, and the start of each burst that follows an outage or the undo, after stable service.
 
     A watchdog ends a crash after 1 s, and the undo restarts the service 10 s later. That is no outage of 11 s.
@@ -375,7 +377,7 @@ def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _
 
 
 def _measure_outage(
-    fault: ActiveFault, window: Flags, requests: _Requests, symptoms: Sequence[_Symptom], next_return: float
+    fault: InjectionTimes, window: Flags, requests: _Requests, symptoms: Sequence[_Symptom], next_return: float
 ) -> Outage:
     """Return one injection's outage. `next_return` is the next injection's `first_return`; infinite for the last."""
     sent = requests.sent[window]

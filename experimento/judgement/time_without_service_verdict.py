@@ -169,7 +169,7 @@ def _list_undo_times(run: Run, outages: Sequence[Outage]) -> list[float]:
 
 
 def _find_single_undo(run: Run, outage: Outage) -> float:
-    """`ActiveFault` prolongs an instantaneous fault, so this reads the time of its real undo."""
+    """`InjectionTimes` prolongs an instantaneous fault, so this reads the time of its real undo."""
     fault = outage.fault
     events = [event for event in run.events if event.at >= fault.started]
     name = next(event.name for event in events if event.kind is EventKind.INJECTED)

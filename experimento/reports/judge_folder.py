@@ -20,7 +20,7 @@ from experimento.judgement.wording import HEADLINES
 from experimento.reports import formats as report
 from experimento.reports.run_report import get_headline
 from experimento.runs import records, run_folder
-from experimento.runs.models import FaultTimes, RunPlan
+from experimento.runs.models import RunPlan
 from experimento.runs.run_folder import Run
 from experimento.stats.metrics import MetricKind
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
@@ -62,6 +62,12 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
     _check_summary(folder / report.SUMMARY)
     run = declare_outage(run, outage)
     summary = summarize(run, requirements or read_requirements(run))
+    write_report(folder, summary)
+    return summary
+
+
+def write_report(folder: Path, summary: Summary) -> None:
+    """Write `summary.json` and `report.html`. Raises ReportUnwritable."""
     page = report.render(summary, "html")
     try:
         files.replace(folder / report.SUMMARY, report.render_json(summary))
@@ -69,7 +75,6 @@ def judge_folder(folder: Path, requirements: Sequence[Requirement], outage: Decl
     except OSError as exc:
         message = _("{folder}: no se puede escribir en ella ({why})", folder=folder, why=reason(exc))
         raise report.ReportUnwritable(message) from exc
-    return summary
 
 
 def declare_outage(run: Run, outage: DeclaredOutage | None) -> Run:
@@ -80,18 +85,6 @@ def declare_outage(run: Run, outage: DeclaredOutage | None) -> Run:
     if plan.get("rate"):  # with a rate profile this is only the mean rate, so count the actual requests
         plan["outage_requests"] = count_affected_requests(outage, np.array([record.intended for record in run.counted]))
     return replace(run, plan=plan)
-
-
-def store_fault_times(folder: Path, run: Run, times: FaultTimes | None) -> None:
-    """Judge a run with `count_by` or signs again, with the times of its single fault, and keep those for later reports.
-
-    The load does not know when a killed process was back, so its own "during" may end too early. It may also have
-    ended before the undo, which completes some signs.
-    """
-    if times is None or run.observations is not None or not ("count_by" in run.plan or run.signs):
-        return
-    records.write_document(folder / records.FAULT_TIMES, times)
-    judge_folder(folder, ())
 
 
 class StoredVerdict(NamedTuple):

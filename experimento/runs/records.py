@@ -30,6 +30,7 @@ RUNS = Path("runs")  # default parent of the run folders
 RECORDS = "records.jsonl"  # a run from several load machines has one `records-<worker>.jsonl` each
 PLAN = "run.json"  # the requested load, its timing and the generator's health
 RECONCILIATION = "reconciliation.json"  # the result of reconciling the run's checks
+POINTER = "folder"  # beside the runs of one fault: the file that holds the path of the latest
 FAULT_TIMES = "fault-times.json"  # only in a run with `count_by` and a single fault
 VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences instead of message codes
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)

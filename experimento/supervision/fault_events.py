@@ -86,13 +86,3 @@ def lock_faults(var_dir: Path) -> Iterator[None]:
 def get_held_lock(var_dir: Path) -> int | None:
     """Return the descriptor of a history folder's lock, if this process holds it."""
     return _held_locks.get(var_dir.resolve())
-
-
-def adopt_lock(var_dir: Path, descriptor: int) -> None:
-    """Share the lock of the parent process, which passed its descriptor, until this process exits.
-
-    On Windows no child inherits a lock, so this process must not outlive the parent.
-    """
-    if sys.platform != "win32":
-        os.set_inheritable(descriptor, False)  # a worker that a fault starts again would keep the lock
-    _held_locks[var_dir.resolve()] = descriptor

@@ -2,8 +2,8 @@
 
 import signal
 from collections import Counter
-from collections.abc import Iterable, Sequence
-from contextlib import closing, nullcontext
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from operator import attrgetter
@@ -101,7 +101,12 @@ class PreparedRun:
         check_reachable(order.system, order.timeout)
 
     def carry_out(self, folder: Path, show: BatchCallback | None = None) -> FinishedRun:
-        """Generate the load, reconcile and judge. Results go to `folder` as they appear, so they survive a crash."""
+        """Generate the load, reconcile and judge."""
+        result = self.record(folder, show)
+        return FinishedRun(folder, result, judge_folder(folder, self._order.requirements))
+
+    def record(self, folder: Path, show: BatchCallback | None = None) -> LoadResult:
+        """Generate the load and reconcile. Results go to `folder` as they appear, so they survive a crash."""
         system = self._order.system
         watch = make_witness_watch(system, self._order.requirements, self._generator.now)
         with pin_segments(system.journals, for_run=True), closing(watch) if watch else nullcontext():
@@ -110,7 +115,7 @@ class PreparedRun:
                 watch.start()
             return self._execute(folder, show, make_evidence(system, self._settings, watch))
 
-    def _execute(self, folder: Path, show: BatchCallback | None, evidence: EvidenceSource) -> FinishedRun:
+    def _execute(self, folder: Path, show: BatchCallback | None, evidence: EvidenceSource) -> LoadResult:
         order = self._order
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
@@ -140,10 +145,8 @@ class PreparedRun:
             stop_file.unlink(missing_ok=True)
             plan |= _measure_length(order.model, result)
         longest = get_settle_timeout(self._settings) if order.settle is None else order.settle
-        summary = conclude_run(
-            folder, plan, result.records, evidence, self._console, longest=longest, requirements=order.requirements
-        )
-        return FinishedRun(folder, result, summary)
+        reconcile_run(folder, plan, result.records, evidence, self._console, longest=longest)
+        return result
 
 
 def get_settle_timeout(settings: Settings) -> float:
@@ -151,7 +154,7 @@ def get_settle_timeout(settings: Settings) -> float:
     return max(60.0, settings.check_deadline)
 
 
-def conclude_run(
+def reconcile_run(
     folder: Path,
     plan: dict[str, Any],
     completed: Iterable[Record],
@@ -159,9 +162,8 @@ def conclude_run(
     console: Console,
     *,
     longest: float,
-    requirements: Sequence[Requirement] = (),
-) -> Summary:
-    """Reconcile the `completed` requests with the system's evidence, write the results and return the summary.
+) -> None:
+    """Reconcile the `completed` requests with the system's evidence, and write the results.
 
     Waits at most `longest` seconds for in-flight requests. Any load generator may have written those records to
     the folder. Raises AccessDenied.
@@ -207,7 +209,6 @@ def conclude_run(
         if recorded is not None:
             detection.write_incidents(folder, recorded)
     records.write_document(folder / records.PLAN, plan)
-    return judge_folder(folder, requirements)
 
 
 def run_and_report(
@@ -220,10 +221,20 @@ def run_and_report(
     told: Path | None = None,
     is_quiet: bool = False,
 ) -> FinishedRun:
-    """Execute a run in a new folder under `out` and, unless `is_quiet`, print its report.
+    """Execute a run in a new folder under `out` and, unless `is_quiet`, print its report."""
+    with open_run(order, settings, out=out, name=name, told=told) as (run, folder):
+        result = run.carry_out(folder, show)
+    if not is_quiet:
+        print_report(result.summary)
+        click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
+    return result
 
-    If `told` is given, the folder's path is written to that file before the first request.
-    """
+
+@contextmanager
+def open_run(
+    order: RunSpec, settings: Settings, *, out: Path, name: str, told: Path | None
+) -> Iterator[tuple[PreparedRun, Path]]:
+    """Yield a run that is ready, and its new folder under `out`, whose path is written to the file `told`."""
     run = PreparedRun(order, settings, make_console())
     if warning := warn_if_too_short(order):
         echo(warning, err=True)
@@ -231,7 +242,7 @@ def run_and_report(
     if told is not None:
         files.replace(told, str(folder), errors="surrogateescape")
     try:
-        result = run.carry_out(folder, show)
+        yield run, folder
     except KeyboardInterrupt:
         if any(folder.iterdir()):  # otherwise it was still reading the witnesses
             message = _(
@@ -240,10 +251,6 @@ def run_and_report(
             )
             echo(message, err=True)
         raise
-    if not is_quiet:
-        print_report(result.summary)
-        click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
-    return result
 
 
 def warn_if_too_short(order: RunSpec) -> str:

@@ -54,7 +54,6 @@ def test_a_fault_run_has_the_files_load_and_the_verdict_of_its_own_report(
     assert f"  {word}" in done.stdout
     assert f"| {word}" in (folder / "faults.md").read_text()
     assert f'class="verdict" data-state="{summary["verdict"]}"' in (folder / "faults.html").read_text()
-    assert f"Veredicto: {word.capitalize()}" in (folder / "nothing" / "output.txt").read_text()
 
 
 def chaos_run(terminal: Terminal, document: dict, *options: str, **variables: str) -> tuple[int, dict, str]:
@@ -111,6 +110,19 @@ def test_an_exported_fault_names_its_system_and_runs_twice_from_another_folder(
         (summary,) = map(read, terminal.runs.glob("*/latest/summary.json"))
         (injected,) = (event["at"] for event in summary["events"]["list"] if event["kind"] == "injected")
         assert summary["run"]["started"] + 1_000_000 < injected  # not at once, because of the first run's records
+
+
+@pytest.mark.parametrize(("require", "expected"), [(MET, Exit.MET), (NOT_MET, Exit.NOT_MET)], ids=["met", "not met"])
+def test_an_experiment_has_the_same_verdicts_under_faults_run_and_under_chaos_run(terminal, service, require, expected):
+    fault = "name = 'mark'\ninject = 'touch down'\nundo = 'rm down'\nconfirm_command = 'test ! -e down'\nlasts = 1"
+    file = service.describe(f"{LOAD.replace('4s', '8s')}{require}[[fault]]\n{fault}\n")
+    done = terminal.experimento("faults", "run", "mark", "--experiment", file)
+    _code, journal, output = chaos_run(terminal, exported(terminal, "mark", file))
+
+    assert done.returncode == journal["steady_states"]["after"]["probes"][-1]["output"] == expected, output
+    summaries = map(read, terminal.runs.glob("**/*-faults/summary.json"))
+    first, second = ([(item["text"], item["verdict"]) for item in summary["requirements"]] for summary in summaries)
+    assert first == second
 
 
 def test_chaos_run_deviates_unless_the_verdict_is_met(terminal: Terminal, service: Service) -> None:

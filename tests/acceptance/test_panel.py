@@ -13,10 +13,10 @@ from comun.consumers import QueueConsumers, describe_problems
 from comun.i18n.figures import percent, round_share
 from comun.i18n.language import use_language
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.experiment import FaultLoad
+from experimento.faults.plan import FaultLoad
 from experimento.faults.report.document import render_page
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
-from experimento.faults.runner import FaultRun
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
 from experimento.runs.events import Event, EventKind

@@ -11,7 +11,7 @@ from comun import store
 from comun.config.settings import Settings
 from experimento.exits import Exit
 from experimento.faults.inject.injections import INJECTIONS
-from experimento.faults.target import FaultScope
+from experimento.faults.target import SuiteTarget
 from experimento.supervision.running import read_supervised
 from tests.support.edited_project import Project, copied
 from tests.support.waiting import wait_until
@@ -72,11 +72,11 @@ def test_a_declared_service_is_supervised_shown_and_restarted(project: Project) 
 
 
 def test_a_fault_reaches_a_service_and_its_children_and_a_load_names_it(project: Project) -> None:
-    scope = FaultScope(Settings(var_dir=project.folder / "var"))
+    target = SuiteTarget(Settings(var_dir=project.folder / "var"), None)
 
     def inject(name: str) -> None:
-        fault = scope.fault(name)
-        INJECTIONS[fault.action](scope.target(name), **fault.arguments)
+        fault = target.find_fault(name)
+        INJECTIONS[fault.action](target.make_injector(fault), **fault.arguments)
 
     def read_states() -> dict[str, str]:
         return {service["name"]: service["state"] for service in project.get("/api/state").json()["services"]}

@@ -9,8 +9,8 @@ from pathlib import Path
 
 from comun.config.settings import Settings
 from experimento.faults.detect.own_faults import Recorder, open_logs
-from experimento.faults.experiment import RepeatPlan
-from experimento.faults.target import FaultScope
+from experimento.faults.plan import RepeatPlan
+from experimento.faults.target import find_target
 from experimento.judgement.summary import summarize
 from experimento.runs.run_folder import Run
 from experimento.stats.requirements import parse_requirement
@@ -121,7 +121,7 @@ class SelfFailing:
 
     def observe(self, folder: Path, limit=None):
         """Run the experiment, and return its observations."""
-        scope = FaultScope.of_file(Settings.load(), str(self.write_file(folder)))
+        target = find_target(Settings.load(), str(self.write_file(folder)))
         writes = self._list_writes()
         mark = "\ufeff".encode(self.encoding) if self.encoding.startswith("utf-16") else b""
 
@@ -138,8 +138,8 @@ class SelfFailing:
         until = end + 12 * SECOND
         emptied_at = (START + end) // 2 if self.is_emptied or self.trims_to else until
         last_emptied = START
-        fault = scope.fault("own")
-        with open_logs(scope, fault, lambda: now) as logs:
+        fault = target.find_fault("own")
+        with open_logs(target, fault, lambda: now) as logs:
             plan = RepeatPlan(timeout=logs.monitor.timeout, limit=limit)
             recorder = Recorder(logs, fault, plan)
             for at, name, data in (write for write in writes if START <= write[0] < until):

@@ -3,10 +3,10 @@
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 
-from experimento.faults.detect.observers import MonitorReport, ReportedState
-from experimento.faults.detect.observers.log import StatePatterns
-from experimento.faults.detect.observers.observer import StateObserver
 from experimento.faults.detect.repetition import Controls, Repeater
+from experimento.faults.observers import MonitorReport, ReportedState
+from experimento.faults.observers.log import StatePatterns
+from experimento.faults.observers.observer import StateObserver
 from tests.support.made_run import START
 
 SECOND = 1_000_000

@@ -6,8 +6,8 @@ import click
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
-from experimento.faults.detect.detection import describe_missing_monitor
-from experimento.faults.experiment import RepeatPlan
+from experimento.faults.plan import RepeatPlan
+from experimento.faults.target import describe_missing_monitor
 from experimento.judgement.detection_verdicts import compute_healthy_time_needed
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.limits import LEAST_REPETITIONS, MOST_REPETITIONS

@@ -20,7 +20,7 @@ from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, Fault
 from experimento.faults.detect.detection import choose_timing
-from experimento.faults.experiment import FaultLoad, RepeatPlan, compute_excused_window
+from experimento.faults.plan import FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
 from experimento.judgement.masking import NOTHING
 from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE

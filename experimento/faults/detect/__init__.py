@@ -1,1 +1,1 @@
-"""Observe a fault: its signs, and when the monitor reports it."""
+"""Measure how a monitor detects the faults that are repeated, or that a system makes itself."""

@@ -1,36 +1,34 @@
 """Run a detection experiment: repeat the fault while following the monitor and the load, and store the result."""
 
 import os
-import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from statistics import fmean
-from urllib.parse import quote
 
-from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from comun.store import heartbeat
+from experimento.faults.active_fault import ActiveFault
 from experimento.faults.catalogue import Fault
-from experimento.faults.detect.observers import MonitorView
-from experimento.faults.detect.observers.log import Log, MonitorLog, StatePatterns, open_log
-from experimento.faults.detect.observers.observer import StateObserver
-from experimento.faults.detect.observers.panel import SuitePanel
-from experimento.faults.detect.observers.url import StateUrl, SuiteTarget
 from experimento.faults.detect.repetition import MOST_UNOBSERVED, Controls, Repeater
-from experimento.faults.experiment import FaultLoad, RepeatPlan
+from experimento.faults.load import Load
+from experimento.faults.observers import MonitorView
+from experimento.faults.observers.log import Log, MonitorLog
+from experimento.faults.observers.observer import StateObserver
+from experimento.faults.observers.panel import SuitePanel
+from experimento.faults.observers.url import StateUrl, WatchedTarget
+from experimento.faults.plan import FaultLoad, FaultPeriod, RepeatPlan
 from experimento.faults.report.outcome import SPAN, STABLE_TIME
-from experimento.faults.target import FaultScope, get_running_suite, list_faults
+from experimento.faults.target import ApplicationTarget, Target, list_faults
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.judgement.fault_signs import excuse_misses, list_signs
-from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import RequirementResult
@@ -41,8 +39,7 @@ from experimento.runs.fault_record import build_fault_record
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.verdict import PLAIN_FAILURE
-from experimento.system.evidence.monitor_api import MonitorApi
-from experimento.system.file.fault_tables import COMPONENT, Monitor
+from experimento.system.file.fault_tables import Monitor
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock
@@ -160,32 +157,17 @@ class Timing:
     timeout: float
 
 
-@dataclass(frozen=True, slots=True)
-class FaultActions:
-    """The steps of the experiment. `inject` and `undo` take a clock, and return when they started and ended."""
-
-    inject: Callable[[Callable[[], int]], tuple[int, int]]
-    undo: Callable[[Callable[[], int]], tuple[int, int]]
-    is_loading: Callable[[], bool]
-    get_early_end: Callable[[], tuple[int, int] | None] = lambda: None  # as in `Controls`
-    get_delay: Callable[[], int] = lambda: 0
-
-
-def run_detection(
-    scope: FaultScope, fault: Fault, repeat: RepeatPlan, actions: FaultActions, folder: Path, *, seconds: float
-) -> tuple[int, int]:
-    """Repeat a fault during the load of a run folder, and then stop the load, which lasts at least `seconds`.
-
-    Returns the times of the last injection and undo (microseconds). Raises SuiteError.
-    """
-    now = MonotonicClock().now
-    if repeat.monitor_file:
-        scope = replace(scope, system=read_system(Path(repeat.monitor_file), make_variable_lookup(scope.settings)))
-    monitor = resolve_monitor(scope, fault)
+def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: float) -> FaultPeriod:
+    """Repeat a fault, and then stop the load, which lasts at least `seconds`. Raises SuiteError."""
+    now = fault.now
+    folder = load.folder
+    watcher = _find_monitor_owner(fault.target, repeat)
+    monitor = watcher.resolve_monitor(fault.definition)
     requests = LiveRequests(folder)
+    source = watcher.open_monitor(fault.definition, now, reads_incidents=repeat.reads_incidents)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
-    with closing(_choose_source(monitor, scope, fault, repeat, now)) as source, ThreadPoolExecutor(1) as pool:
-        observations = create_observations(fault, repeat, monitor, source)
+    with closing(source), ThreadPoolExecutor(1) as pool:
+        observations = create_observations(fault.definition, repeat, monitor, source)
         started = now()
         repetitions = observations["repetitions"]
         earliest = started + seconds * 1e6
@@ -200,7 +182,7 @@ def run_detection(
             progress = min(len(repetitions) / repeat.times, (now() - started) / max(1, earliest - started))
             if repeat.stops_early and (requests.has_failed(observations, progress) or has_monitor_failed()):
                 return "refuted"
-            return None if actions.is_loading() else "load_ended"
+            return None if load.is_running else "load_ended"
 
         def has_monitor_failed() -> bool:
             requirements = requests.requirements
@@ -212,25 +194,36 @@ def run_detection(
 
         def is_over() -> bool:
             is_watched = now() >= earliest and observations["healthy"] > repeat.healthy * 1e6
-            return not actions.is_loading() or (now() >= recovery_visible_at and (is_watched or is_cut_short()))
+            return not load.is_running or (now() >= recovery_visible_at and (is_watched or is_cut_short()))
 
-        inject, undo = (partial(pool.submit, action, now) for action in (actions.inject, actions.undo))
+        inject = partial(pool.submit, fault.inject, load)
+        undo = partial(pool.submit, fault.undo_repetition)
         is_serving = partial(requests.is_serving, observations)
-        controls = Controls(now, time.sleep, inject, undo, is_serving, actions.get_early_end, actions.get_delay)
+        controls = Controls(now, time.sleep, inject, undo, is_serving, fault.early_end.get_span, fault.get_delay)
         linger = _PANEL_LINGER if isinstance(source, SuitePanel) else 0
         observer = StateObserver(source, now)
-        repeater = Repeater(observations, observer, controls, round(fault.recovers * 1e6), linger=linger)
+        repeater = Repeater(observations, observer, controls, round(fault.definition.recovers * 1e6), linger=linger)
         detection.write_observations(folder, observations)
         repeater.run(after_repetition)
         # The load goes on until it can show the recovery from the last repetition.
         recovery_visible_at = now() + (STABLE_TIME + SPAN) * bool(repetitions)
         repeater.watch(is_over)
         until = recovery_visible_at if is_cut_short() else max(earliest, recovery_visible_at)
-    while actions.is_loading() and now() < until:
+    while load.is_running and now() < until:
         time.sleep(_HTTP_POLL)
     detection.write_observations(folder, observations)
-    files.replace(folder / detection.STOP, "")
-    return (repetitions[-1]["failure"]["start"], repetitions[-1]["recovery"]["end"]) if repetitions else (now(), now())
+    load.stop()
+    if not repetitions:
+        return FaultPeriod(now(), now())
+    return FaultPeriod(repetitions[-1]["failure"]["start"], repetitions[-1]["recovery"]["end"])
+
+
+def _find_monitor_owner(target: Target, repeat: RepeatPlan) -> Target:
+    """Return the target whose file describes the monitor. The user's own monitor may watch the suite."""
+    if not repeat.monitor_file:
+        return target
+    file = Path(repeat.monitor_file)
+    return ApplicationTarget(target.settings, file, read_system(file, make_variable_lookup(target.settings)))
 
 
 def choose_timing(repeat: RepeatPlan, period: float | None) -> Timing:
@@ -265,77 +258,16 @@ def estimate_end(observations: Observations, load: FaultLoad) -> int:
     return round(max(end, finished[0]["failure"]["start"] + load.seconds * 1e6))
 
 
-def resolve_monitor(scope: FaultScope, fault: Fault) -> Monitor:
-    """Return the monitor under test, with the fault's component filled in. Raises SuiteError."""
-    if scope.system is None:
-        return Monitor(target=CALL_CENTER)
-    if (monitor := scope.system.tables.monitor) is None:
-        raise SuiteError(describe_missing_monitor(scope.system.file))
-
-    def fill_component(text: str) -> str:
-        return text.replace(COMPONENT, fault.component)
-
-    where = {
-        fill_component(key): fill_component(value) if isinstance(value, str) else value
-        for key, value in monitor.where.items()
-    }
-    return monitor.model_copy(
-        update={
-            **{key: fill_component(getattr(monitor, key)) for key in ("log", "command", "target")},
-            **{key: getattr(monitor, key).replace(COMPONENT, re.escape(fault.component)) for key in ("down", "up")},
-            "url": monitor.url.replace(COMPONENT, quote(fault.component, safe="")),
-            "sql": monitor.sql.replace(COMPONENT, fault.component.replace("'", "''")),
-            "where": where,
-        }
-    )
-
-
-def describe_missing_monitor(file: object) -> str:
-    """Return the error message for an experiment file without `[monitor]`."""
-    return _(
-        "Para medir la detección, {file} necesita una tabla [monitor] con log, command, sql, url o target "
-        "(docs/es/faults.md).",
-        file=file,
-    )
-
-
-def _choose_source(
-    monitor: Monitor, scope: FaultScope, fault: Fault, repeat: RepeatPlan, now: Callable[[], int]
-) -> MonitorView:
-    """Start reading the monitor, or the panel for a fault of the suite's own processes. Raises SuiteError.
-
-    The call center's incidents are about its answers. None opens for a dead log manager or service, and one opens for
-    a dead receptor only after the checks' deadline.
-    """
-    if scope.system is None and fault.process and not repeat.reads_incidents:
-        return SuitePanel(_find_monitor_api(scope), fault.process)
-    return open_source(monitor, scope, now)
-
-
-def _find_monitor_api(scope: FaultScope) -> MonitorApi:
-    return MonitorApi.at(get_running_suite(scope.settings).url, scope.settings)
-
-
-def open_source(monitor: Monitor, scope: FaultScope, now: Callable[[], int]) -> MonitorView:
-    """Start reading a monitor. Raises SuiteError."""
-    if monitor.target or scope.system is None:
-        return SuiteTarget(_find_monitor_api(scope), monitor.target)
-    if monitor.url:
-        return StateUrl(monitor)
-    log = open_log(monitor, scope.system.folder, now, monitor.poll)
-    return MonitorLog(log, StatePatterns(monitor.down, monitor.up), now)
-
-
-def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[bool | None, str]:
+def check_monitor(target: ApplicationTarget, seconds: float = _CHECK_SECONDS) -> tuple[bool | None, str]:
     """Read a file's monitor for a moment. Return whether an experiment could start (None: unsure), and a message."""
-    other_system = None if scope.system and scope.system.is_suite else scope.system
+    other_system = None if target.system.is_suite else target.system
     faults = [fault for fault in list_faults(other_system).values() if {"process", "component"} & set(fault.arguments)]
     faults = [fault for fault in faults if not fault.is_own]
     if not faults:
         return False, _("no hay ningún [[fault]] ni [[process]] cuya caída pueda detectar")
     now = MonotonicClock().now
     try:
-        with closing(open_source(resolve_monitor(scope, faults[0]), scope, now)) as source:
+        with closing(target.open_monitor(faults[0], now)) as source:
             observer = StateObserver(source, now)
             observer.poll()
             time.sleep(seconds)
@@ -346,7 +278,7 @@ def check_monitor(scope: FaultScope, seconds: float = _CHECK_SECONDS) -> tuple[b
         return False, describe_obstacle({"code": "unreadable", "detail": observer.problem})
     if observer.is_down and observer.shows_up:
         return False, describe_obstacle({"code": "already_down", "detail": observer.down_text})
-    if missing := _find_missing_key(scope, faults):
+    if missing := _find_missing_key(target, faults):
         return False, missing
     return _describe_readable_source(source, observer)
 
@@ -362,9 +294,9 @@ def _describe_readable_source(source: MonitorView, observer: StateObserver) -> t
     return True, _("{source}: se puede leer", source=source.name)
 
 
-def _find_missing_key(scope: FaultScope, faults: Sequence[Fault]) -> str:
+def _find_missing_key(target: Target, faults: Sequence[Fault]) -> str:
     """Describe a `where` key that the monitor lacks for a `[[fault]]`, or for every `[[process]]`; "" if none."""
-    monitors = {fault.component: resolve_monitor(scope, fault) for fault in faults}
+    monitors = {fault.component: target.resolve_monitor(fault) for fault in faults}
     missing = {
         name: StateUrl(monitor).find_missing_key() if monitor.where else "" for name, monitor in monitors.items()
     }
@@ -375,7 +307,7 @@ def _find_missing_key(scope: FaultScope, faults: Sequence[Fault]) -> str:
 
 def create_observations(fault: Fault, repeat: RepeatPlan, monitor: Monitor, source: MonitorView | Log) -> Observations:
     """Return the record of an experiment that has not started yet. Raises SuiteError."""
-    times = choose_timing(repeat, source.period() if isinstance(source, SuiteTarget | SuitePanel) else None)
+    times = choose_timing(repeat, source.period() if isinstance(source, WatchedTarget | SuitePanel) else None)
     return {
         "fault": fault.name,
         "source": "panel" if isinstance(source, SuitePanel) else monitor.source,

@@ -6,17 +6,12 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 
-from comun import files
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.faults.catalogue import Fault
-from experimento.faults.detect.detection import create_observations, open_source, resolve_monitor
-from experimento.faults.detect.observers import SHOWN, MonitorView
-from experimento.faults.detect.observers.arrivals import LoggedEvents, LogObserver, ReportedEvents
-from experimento.faults.detect.observers.log import Log, open_log, quote_line
-from experimento.faults.detect.observers.observer import StateObserver, describe_gap, is_blind
+from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents
+from experimento.faults.detect.detection import create_observations
 from experimento.faults.detect.pairing import (
     SECOND,
     Arrival,
@@ -28,8 +23,12 @@ from experimento.faults.detect.pairing import (
     measure_union,
     pair_lines,
 )
-from experimento.faults.experiment import RepeatPlan
-from experimento.faults.target import FaultScope
+from experimento.faults.load import Load
+from experimento.faults.observers import SHOWN, MonitorView
+from experimento.faults.observers.log import Log, open_log, quote_line
+from experimento.faults.observers.observer import StateObserver, describe_gap, is_blind
+from experimento.faults.plan import FaultPeriod, RepeatPlan
+from experimento.faults.target import Target, require_application
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs import detection
 from experimento.runs.detection import FalseAlarm, Observations, Obstacle, Repetition, Sighting
@@ -68,11 +67,11 @@ class SystemLogs:
 
 
 @contextmanager
-def open_logs(scope: FaultScope, fault: Fault, now: Clock) -> Iterator[SystemLogs]:
+def open_logs(target: Target, fault: Fault, now: Clock) -> Iterator[SystemLogs]:
     """Start reading a fault's log and the monitor, past what they have from before the run. Raises SuiteError."""
-    system = scope.require_system()
+    system = require_application(target).system
     table = next(table for table in system.tables.fault if table.name == fault.name)
-    monitor = resolve_monitor(scope, fault)
+    monitor = target.resolve_monitor(fault)
     with ExitStack() as stack:
 
         def observe(source: CommandFault | Monitor) -> LogObserver:
@@ -80,7 +79,7 @@ def open_logs(scope: FaultScope, fault: Fault, now: Clock) -> Iterator[SystemLog
 
         faults = LoggedEvents(observe(table), _compile(f"[[fault]] {table.name}, line", table.line))
         if monitor.url or monitor.target:
-            view = stack.enter_context(closing(open_source(monitor, scope, now)))
+            view = stack.enter_context(closing(target.open_monitor(fault, now)))
             logs = SystemLogs(table, monitor, view, faults, ReportedEvents(StateObserver(view, now)))
         else:  # a command must not be started twice
             is_shared = table.model_dump(include=_SOURCE_KEYS) == monitor.model_dump(include=_SOURCE_KEYS)
@@ -97,18 +96,16 @@ def _compile(key: str, pattern: str) -> LinePattern | None:
     return LinePattern(key, pattern) if pattern else None
 
 
-def watch_own_faults(
-    scope: FaultScope, fault: Fault, repeat: RepeatPlan, wait_for_run: Callable[[], Path], seconds: float
-) -> tuple[int, int]:
+def watch_own_faults(target: Target, fault: Fault, repeat: RepeatPlan, load: Load, seconds: float) -> FaultPeriod:
     """Follow both logs until `seconds` after the run has begun, and then stop its load.
 
-    Returns the start and the end of the period that counts (microseconds). Raises SuiteError.
+    Returns the period that counts. Raises SuiteError.
     """
     now = MonotonicClock().now
-    with open_logs(scope, fault, now) as logs, ThreadPoolExecutor(1) as pool:
+    with open_logs(target, fault, now) as logs, ThreadPoolExecutor(1) as pool:
         recorder = Recorder(logs, fault, repeat)
         start = now()
-        run = pool.submit(wait_for_run)  # the first requests of a load already cause faults
+        run = pool.submit(load.wait_for_start)  # the first requests of a load already cause faults
         recorder.follow(run.done)
         folder = run.result()
         end = now() + round(seconds * SECOND)
@@ -135,8 +132,8 @@ def watch_own_faults(
             pause = max(SECOND, _IDLE_FACTOR * (now() - stored_at))
             possible_ends = [moment + _USUAL_LAG for moment in (end + SECOND, end + recorder.patience, last_moment)]
             next_store = min([now() + pause, *(moment for moment in possible_ends if moment > stored_at)])
-    files.replace(folder / detection.STOP, "")
-    return start, max(start, min(end, until))
+    load.stop()
+    return FaultPeriod(start, max(start, min(end, until)))
 
 
 class Recorder:
@@ -287,10 +284,10 @@ def _describe_false_alarm(alarm: LogEvent, pairing: Pairing) -> FalseAlarm:
     return false_alarm
 
 
-def check_logs(scope: FaultScope, fault: Fault) -> Iterator[tuple[bool | None, str]]:
+def check_logs(target: Target, fault: Fault) -> Iterator[tuple[bool | None, str]]:
     """Read a fault's log and the monitor for a moment. Yield whether each works, or None for a doubt, and a message."""
     now = MonotonicClock().now
-    with open_logs(scope, fault, now) as logs:
+    with open_logs(target, fault, now) as logs:
         for observer in logs.observers:
             if isinstance(observer, LogObserver):
                 observer.poll(patience=0)

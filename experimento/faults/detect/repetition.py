@@ -10,11 +10,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from dataclasses import dataclass
 
-from experimento.faults.detect.observers import ReportedState
-from experimento.faults.detect.observers.observer import StateChange, StateObserver, describe_gap, is_blind
+from experimento.faults.observers import ReportedState
+from experimento.faults.observers.observer import StateChange, StateObserver, describe_gap, is_blind
+from experimento.faults.plan import Span
 from experimento.runs.detection import Observations, Obstacle, ObstacleCode, Repetition, Sighting
 
-Action = Callable[[], "Future[tuple[int, int]]"]  # starts the injection or the undo; its result is its start and end
+Action = Callable[[], "Future[Span]"]  # starts the injection or the undo; its result is its start and end
 
 _UNREADABLE = 5_000_000  # the experiment stops if the monitor is unreadable for this long before an injection
 _CONFIRMATION = 2_000_000  # the time that the load needs to show a recovery

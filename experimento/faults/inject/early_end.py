@@ -13,7 +13,8 @@ import psutil
 
 from comun.errors import SuiteError
 from experimento.faults.catalogue import Fault
-from experimento.faults.target import FaultScope
+from experimento.faults.inject.confirmation import Confirmation
+from experimento.faults.inject.injector import Injector
 
 EndCheck = Callable[[], bool]  # returns whether the fault is over
 
@@ -23,20 +24,19 @@ _IDLE_FACTOR = 3  # a costly check, such as one through `docker exec`, is follow
 _STOP_DELAY = 1.0  # seconds that a busy machine may take to act on SIGSTOP
 
 
-def make_end_check(scope: FaultScope, fault: Fault) -> EndCheck | None:
+def make_end_check(injector: Injector, fault: Fault, confirmation: Confirmation | None = None) -> EndCheck | None:
     """Return the check for a fault that is about to be injected; None if its end cannot be seen. Raises SuiteError."""
-    if confirmation := scope.find_confirmation(fault.name):
+    if confirmation:
         return lambda: not confirmation.find_failure()
     if not fault.process:
         return None
-    target = scope.target(fault.name)
     earlier_pids = frozenset(psutil.pids())
-    pause = _Pause(target.pids(fault.process)[0]) if fault.action == "pause" else None
+    pause = _Pause(injector.pids(fault.process)[0]) if fault.action == "pause" else None
 
     def is_over() -> bool:
         if pause and pause.is_lifted():
             return True
-        return target.is_replaced(fault.process, earlier_pids)
+        return injector.is_replaced(fault.process, earlier_pids)
 
     return is_over
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from comun.config.settings import get_user_environment, isolate_environment
 from comun.installation import WORK_DIR, python_command
-from experimento.faults.inject.locks import StepLocks
+from experimento.faults.inject.locks import hold_lock
 from experimento.supervision import rollback
 from experimento.supervision.fault_events import FaultInProgress
 
@@ -41,26 +41,23 @@ class Guard:
         self._shell.communicate(b"\n")
 
 
-def undo_leftovers(history: Path, pid: int) -> None:
+def undo_when_free(history: Path, pid: int) -> None:
     """Undo what the dead experiment with this PID left. Raises OSError.
 
     Whoever has the system's lock replays the records too, as `faults run` does after Ctrl-C. Two replays at once would
     start a killed process twice, so wait until the lock is free or the records are gone.
     """
-    locks = StepLocks()
     while True:
         try:
-            locks.take(history)
+            with hold_lock(history):
+                return
         except FaultInProgress:
             if not rollback.has_records(history, pid):
                 return
             time.sleep(_POLL)
-        else:
-            locks.release(keep=())
-            return
 
 
 if __name__ == "__main__":
     isolate_environment()
     with suppress(FileNotFoundError):  # a temporary suite has been removed
-        undo_leftovers(Path(sys.argv[1]), int(sys.argv[2]))
+        undo_when_free(Path(sys.argv[1]), int(sys.argv[2]))

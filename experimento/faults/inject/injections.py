@@ -4,7 +4,6 @@ import errno
 import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 from collections.abc import Callable, Mapping
@@ -24,9 +23,9 @@ from comun.reasons import describe_error
 from comun.signals import make_parent_death_hook
 from comun.store import receptor_choice
 from experimento.faults.inject.busy_worker import wait_for_running_task
+from experimento.faults.inject.injector import ApplicationInjector, Injector, SuiteInjector
 from experimento.faults.inject.proxy import get_ack_path
 from experimento.faults.inject.sandbox import CABLE, CLOCK, CONTROL, KILL, SLOW
-from experimento.faults.target import FaultTarget
 from experimento.processes.find import require_instance
 from experimento.processes.restart_plan import plan_restart
 from experimento.processes.waiting import wait_until
@@ -39,8 +38,6 @@ QUIET = 5.0  # seconds to wait for a steady state, or for an injection to take e
 FULL = 256 * 1024 * 1024  # bytes; a disk with more free space is not the sandbox's, and is never filled
 BURST = "burst"  # in VAR_DIR/faults; holds the runs of the overload fault
 _BURST_STARTS = 30.0  # seconds
-_held_connections: list[socket.socket] = []
-_bursts: list[subprocess.Popen[bytes]] = []
 
 
 def start_load(words: list[str], environment: Mapping[str, str] | None = None) -> subprocess.Popen[bytes]:
@@ -60,62 +57,60 @@ def has_records(folder: Path) -> bool:
     return path.exists() and path.stat().st_size > 0
 
 
-def _nothing(_target: FaultTarget) -> None:
+def _nothing(_injector: Injector) -> None:
     pass
 
 
-def _kill(target: FaultTarget, process: str, busy: str = "") -> None:
-    target.kill(process, busy)
+def _kill(injector: Injector, process: str, busy: str = "") -> None:
+    injector.kill(process, busy)
 
 
-def _pause(target: FaultTarget, process: str) -> None:
-    main, *children = pids = target.pids(process)
-    target.undone_by(*map(rollback.resume, pids))
-    with target.signalling(process):
+def _pause(injector: Injector, process: str) -> None:
+    main, *children = pids = injector.pids(process)
+    injector.undone_by(*map(rollback.resume, pids))
+    with injector.signalling(process):
         signal_process(psutil.Process(main), psutil.Process.suspend)
     for pid in children:
         with suppress(psutil.NoSuchProcess):
             signal_process(psutil.Process(pid), psutil.Process.suspend)
 
 
-def _restart(target: FaultTarget, process: str) -> None:
-    target.restart(process)
+def _restart(injector: Injector, process: str) -> None:
+    injector.restart(process)
 
 
-def _deploy(target: FaultTarget, process: str, *, to_all: bool) -> None:
-    if target.system is None:
-        raise SuiteError(_("«{name}» no está en marcha.", name=process))
-    instance = require_instance(target.system, process)
+def _deploy(injector: ApplicationInjector, process: str, *, to_all: bool) -> None:
+    instance = require_instance(injector.system, process)
     if why := instance.describe_missing_wrapper():
         raise SuiteError(why)
     instance.check_permission()
     steps = plan_restart(instance, instance.read_environment()).list_steps()
     if instance.workers:
-        wait_for_running_task(target, target.system, instance.has)
+        wait_for_running_task(injector, injector.system, instance.has)
     if steps:
-        target.undone_by(*instance.list_ending_steps(), *steps)
-    record_deploy(target.history, instance.deploy(to_all=to_all))
+        injector.undone_by(*instance.list_ending_steps(), *steps)
+    record_deploy(injector.history, instance.deploy(to_all=to_all))
     if steps:
-        target.undone_by(*steps)
+        injector.undone_by(*steps)
 
 
-def _command(target: FaultTarget, name: str, **_others: str) -> None:
-    target.run_command(name)
+def _command(injector: ApplicationInjector, **_others: str) -> None:
+    injector.run_inject_command()
 
 
-def _drop_connections(target: FaultTarget) -> None:
-    if not target.store("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"):
+def _drop_connections(injector: Injector) -> None:
+    if not injector.store("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes"):
         raise SuiteError(_("Nadie está conectado a este broker: no hay ninguna conexión que cortar."))
 
 
-def _freeze_writes(target: FaultTarget) -> None:
-    target.undone_by_command("CLIENT", "UNPAUSE")
-    target.store("CLIENT", "PAUSE", "60000", "WRITE")
+def _freeze_writes(injector: Injector) -> None:
+    injector.undone_by_command("CLIENT", "UNPAUSE")
+    injector.store("CLIENT", "PAUSE", "60000", "WRITE")
 
 
-def _configure(target: FaultTarget, option: str, value: str) -> None:
+def _configure(injector: Injector, option: str, value: str) -> None:
     def read_option(name: str) -> str:
-        reply = target.store("CONFIG", "GET", name)
+        reply = injector.store("CONFIG", "GET", name)
         return str(reply[name] if isinstance(reply, dict) else reply[1])  # a map in RESP3, a list in RESP2
 
     if option == "maxmemory" and read_option("maxmemory-policy") != "noeviction":
@@ -127,14 +122,14 @@ def _configure(target: FaultTarget, option: str, value: str) -> None:
         raise SuiteError(
             _("El broker ya tiene {option}={value}: el fallo no cambiaría nada.", option=option, value=value)
         )
-    target.undone_by_command("CONFIG", "SET", option, before)
-    target.store("CONFIG", "SET", option, value)
+    injector.undone_by_command("CONFIG", "SET", option, before)
+    injector.store("CONFIG", "SET", option, value)
 
 
-def _bend_link(target: FaultTarget, **mode: Any) -> None:
-    control = target.place(CONTROL)
+def _bend_link(injector: SuiteInjector, **mode: Any) -> None:
+    control = injector.place(CONTROL)
     before = files.read_text(control)
-    target.undone_by(rollback.write(control, before))
+    injector.undone_by(rollback.write(control, before))
     files.replace(control, json.dumps(mode))
     if not wait_until(
         lambda: get_ack_path(control).exists() and json.loads(files.read_text(get_ack_path(control))) == mode, QUIET
@@ -142,22 +137,22 @@ def _bend_link(target: FaultTarget, **mode: Any) -> None:
         raise SuiteError(_("El proxy no responde."))
 
 
-def _cut_cable(target: FaultTarget) -> None:
-    cable = files.read_text(target.place(CABLE)).split()
-    target.undone_by(rollback.run(*cable, "up"))
+def _cut_cable(injector: SuiteInjector) -> None:
+    cable = files.read_text(injector.place(CABLE)).split()
+    injector.undone_by(rollback.run(*cable, "up"))
     subprocess.run([*cable, "down"], check=True, capture_output=True, timeout=10)
 
 
-def _set_receptor(target: FaultTarget, model: str) -> None:
+def _set_receptor(injector: SuiteInjector, model: str) -> None:
     """Give the active simulated receptor the options that `model` names. A real one is replaced by `model`."""
     new_model = parse(model)
     if not isinstance(new_model, Model):
         raise SuiteError(_("«{model}» no es un receptor simulado.", model=model))
-    client = store.connect(target.suite.store)
+    client = store.connect(injector.suite.store)
     before = receptor_choice.read(client)
     with store.translate_errors():
         stored = client.get(store.RECEPTOR_MODEL)
-    target.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
+    injector.undone_by_command("SET", store.RECEPTOR_MODEL, str(stored or ""))
     since = 0.0
     if before and before.model and isinstance(active_model := parse(before.model, strict=False), Model):
         new_model = overlay_model(active_model, new_model)
@@ -165,20 +160,20 @@ def _set_receptor(target: FaultTarget, model: str) -> None:
     receptor_choice.choose(client, new_model, configured=before.configured if before else "", since=since)
 
 
-def _delete_file(target: FaultTarget, name: str) -> None:
-    path = target.suite.logs_dir / name
+def _delete_file(injector: SuiteInjector, name: str) -> None:
+    path = injector.suite.logs_dir / name
     try:
         path.unlink()
     except OSError as exc:
         raise SuiteError(describe_error(exc)) from exc
 
 
-def _fill_disk(target: FaultTarget) -> None:
-    filler = target.suite.logs_dir / "filler"
-    disk_stats = os.statvfs(target.suite.logs_dir)
+def _fill_disk(injector: SuiteInjector) -> None:
+    filler = injector.suite.logs_dir / "filler"
+    disk_stats = os.statvfs(injector.suite.logs_dir)
     if disk_stats.f_bavail * disk_stats.f_frsize > FULL:
-        raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=target.suite.logs_dir))
-    target.undone_by(rollback.remove(filler))
+        raise SuiteError(_("El disco de {path} no es uno pequeño que se pueda llenar.", path=injector.suite.logs_dir))
+    injector.undone_by(rollback.remove(filler))
     try:
         with filler.open("xb", buffering=0) as file:
             while True:
@@ -188,45 +183,36 @@ def _fill_disk(target: FaultTarget) -> None:
             raise SuiteError(describe_error(exc)) from exc
 
 
-def _slow_disk(target: FaultTarget) -> None:
-    delay = target.place(SLOW)
-    target.undone_by(rollback.write(delay, "0"))
+def _slow_disk(injector: SuiteInjector) -> None:
+    delay = injector.place(SLOW)
+    injector.undone_by(rollback.write(delay, "0"))
     files.replace(delay, "1000")
 
 
-def _set_clock(target: FaultTarget, hours: int) -> None:
-    offset = target.place(CLOCK)
-    target.undone_by(rollback.write(offset, "0"))
+def _set_clock(injector: SuiteInjector, hours: int) -> None:
+    offset = injector.place(CLOCK)
+    injector.undone_by(rollback.write(offset, "0"))
     files.replace(offset, str(hours * 3_600))
 
 
-def _overload(target: FaultTarget, rate: int) -> None:
-    out = target.settings.var_dir / rollback.FOLDER / BURST
+def _overload(injector: SuiteInjector, rate: int) -> None:
+    out = injector.settings.var_dir / rollback.FOLDER / BURST
     shutil.rmtree(out, ignore_errors=True)
     arguments = ["--rate", f"{rate}/s", "--duration", "60s", "--runs", str(out), "--name", "burst", "--settle", "0s"]
-    burst = start_load([*arguments, "--url", f"{target.suite.url}/status"], target.environment)
-    _bursts.append(burst)
+    burst = start_load([*arguments, "--url", f"{injector.suite.url}/status"], injector.environment)
+    injector.clients.callback(burst.wait, _BURST_STARTS)
+    injector.clients.callback(burst.terminate)
     wait_until(lambda: burst.poll() is not None or has_records(out / "latest"), _BURST_STARTS)
     if not has_records(out / "latest"):
         raise SuiteError(_("La carga no ha empezado."))
 
 
-def _hold_connections(target: FaultTarget, count: int) -> None:
-    host, port = target.suite.url.removeprefix("http://").rsplit(":", 1)
+def _hold_connections(injector: SuiteInjector, count: int) -> None:
+    host, port = injector.suite.url.removeprefix("http://").rsplit(":", 1)
     for _number in range(min(count, raise_socket_limit() - 64)):
         connection = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
+        injector.clients.enter_context(connection)
         connection.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
-        _held_connections.append(connection)
-
-
-def release_clients() -> None:
-    """Close held connections and stop overload runs. They need no undo record, since they end with this process."""
-    while _held_connections:
-        _held_connections.pop().close()
-    while _bursts:
-        burst = _bursts.pop()
-        burst.send_signal(signal.SIGTERM)
-        burst.wait(30)
 
 
 INJECTIONS: dict[str, Callable[..., None]] = {  # keyed by `Fault.action`

@@ -18,7 +18,8 @@ from experimento.comparison.opening import build_run_opening
 from experimento.comparison.sides import StoredFault
 from experimento.comparison.statements import find_inject_command
 from experimento.exits import Exit
-from experimento.faults.experiment import FaultLoad
+from experimento.faults.plan import FaultLoad
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import Phase
 from experimento.faults.report.verdict_text import (
     STATES,
@@ -35,7 +36,6 @@ from experimento.faults.report.verdict_text import (
     pick_worst_exit,
     quote_whole,
 )
-from experimento.faults.runner import FaultRun
 from experimento.judgement.detection import Detection
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary

@@ -2,9 +2,9 @@
 
 from typing import Any
 
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import FaultResult, Phase
 from experimento.faults.report.verdict_text import STATES, get_diagnoses
-from experimento.faults.runner import FaultRun
 from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.wording import (
     count_partly_read,

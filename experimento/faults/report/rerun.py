@@ -5,10 +5,10 @@ from math import ceil
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import DEFAULT_DURATION
-from experimento.faults.experiment import FaultLoad, compute_excused_window
+from experimento.faults.plan import FaultLoad, compute_excused_window
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import FaultResult, is_unobserved
 from experimento.faults.report.verdict_text import count_deciding_repetitions, list_further_faults
-from experimento.faults.runner import FaultRun
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers

@@ -4,7 +4,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from comun.i18n.language import Message, _
-from experimento.faults.runner import FaultRun
+from experimento.faults.report.fault_run import FaultRun
 from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import read_requirements
 from experimento.runs import run_folder

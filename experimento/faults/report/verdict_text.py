@@ -14,8 +14,8 @@ from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.causes import findings as finding_texts
 from experimento.exits import Exit
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import FaultResult, is_unobserved
-from experimento.faults.runner import FaultRun
 from experimento.judgement.circumstances import list_caveats
 from experimento.judgement.detection import Detection
 from experimento.judgement.detection_verdicts import advise_repetitions

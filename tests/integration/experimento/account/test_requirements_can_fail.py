@@ -15,6 +15,7 @@ from comun.messages import Status
 from experimento.account import collect
 from experimento.exits import Exit
 from experimento.reports import formats
+from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome
 from experimento.stats.requirements import parse_requirement
@@ -22,7 +23,7 @@ from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
 from experimento.workload.load import ClosedModel
 from experimento.workload.next_step import describe_next_step
-from experimento.workload.run import RunSpec, conclude_run
+from experimento.workload.run import RunSpec, reconcile_run
 from tests.simulated.experimento.judgement.test_summary import altered, judged
 from tests.support.evidence import DONE, FAILED, declare, send_all, write_experiment
 from tests.support.made_run import make_run
@@ -86,15 +87,15 @@ class Application:
         with (self.folder / "run" / records.RECORDS).open("w") as stream:
             records.write_records(stream, self.records)
         plan = {"version": 2, "started": self.records[0].intended, "ended": self.now, "interrupted": False}
-        return conclude_run(
+        reconcile_run(
             self.folder / "run",
             {**plan, "warnings": [], "requirements": list(texts)},
             self.records,
             ApplicationEvidence(read_system(file, {}.get), Settings(var_dir=self.folder)),
             Console(quiet=True),
             longest=0,
-            requirements=[parse_requirement(text, ["pay"]) for text in texts],
         )
+        return judge_folder(self.folder / "run", [parse_requirement(text, ["pay"]) for text in texts])
 
 
 @pytest.fixture(autouse=True)

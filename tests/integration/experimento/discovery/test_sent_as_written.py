@@ -16,7 +16,7 @@ from comun.errors import ConfigurationError
 from experimento.discovery import curl, toml_text
 from experimento.discovery.browsing import Browser
 from experimento.discovery.vault import Vault
-from experimento.faults.detect.observers.url import StateUrl
+from experimento.faults.observers.url import StateUrl
 from experimento.system import reading
 from experimento.system.evidence import sources
 from experimento.system.file import env_file

@@ -11,10 +11,10 @@ import psutil
 import pytest
 
 from comun.clock import Clock
-from experimento.faults.detect import sign_watch
-from experimento.faults.detect.detection import open_source
-from experimento.faults.detect.sign_watch import SignWatch
-from experimento.faults.target import FaultScope
+from experimento.faults.catalogue import FAULTS
+from experimento.faults.observers import sign_watch
+from experimento.faults.observers.sign_watch import SignWatch
+from experimento.faults.target import ApplicationTarget
 from experimento.processes.machine import list_listeners, list_used_ports
 from experimento.runs.detection import read_signs
 from experimento.system.reading import read_system
@@ -55,8 +55,8 @@ class Machine:
         path = self.folder / "experiment.toml"
         path.write_text(f"name = 'shop'\n[put]\nurl = 'http://127.0.0.1:1/'\n{tables}")
         system = read_system(path, {}.get)
-        scope = FaultScope(None, path, system)
-        monitor = system.tables.monitor and open_source(system.tables.monitor, scope, Clock().now)
+        target = ApplicationTarget(None, path, system)
+        monitor = system.tables.monitor and target.open_monitor(FAULTS["api-kill"], Clock().now)
         return self._stack.enter_context(closing(SignWatch(system, Clock().now, monitor)))
 
     def inject(self, watch, at_once=bool, later=bool, undo=bool):

@@ -18,8 +18,8 @@ from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.experiment import FaultLoad
 from experimento.faults.inject.sandbox import Sandbox
+from experimento.faults.plan import ExperimentPlan, FaultLoad
 from experimento.faults.runner import run_fault
 from experimento.judgement.masking import NOTHING
 from experimento.processes.pids import find_pids
@@ -173,7 +173,9 @@ def test_who_plays_a_fault_is_told_what_is_left_undone(
     with subprocess.Popen(["sleep", "60"]) as worker:
         kept = rollback.keep(tmp_path, "worker-restart", [rollback.wait(worker.pid)])
         kept.write_text(json.dumps({**json.loads(kept.read_text()), "born": None}))  # its experiment has ended
-        played = run_fault(FAULTS[NOTHING], FaultLoad(), Sandbox(tmp_path, settings), tmp_path / "nothing")
+        played = run_fault(
+            ExperimentPlan(FAULTS[NOTHING], FaultLoad(), tmp_path / "nothing"), Sandbox(tmp_path, settings)
+        )
         worker.kill()
     assert played.failed
     assert "El fallo «worker-restart» sigue sin deshacer" in capsys.readouterr().out

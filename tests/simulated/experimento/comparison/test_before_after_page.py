@@ -49,7 +49,7 @@ def write_finished(folder: Path, **plan: Any) -> Path:
 def write_faults(folder: Path, names: list[str], made_with: object = SHIPPED, **row: Any) -> Path:
     for name in names:
         write_finished(folder / name / "run", made_with=made_with, requirements=["lost==0"])
-        (folder / name / "journal.json").touch()
+        (folder / name / "folder").touch()
     rows = [{"fault": name, "exit": 0, "injected": START, "undone": START + 9_000, **row} for name in names]
     (folder / "faults.json").write_text(json.dumps({"faults": rows}))
     return folder

@@ -34,7 +34,7 @@ def write_side(
     for name, document in ((INJECTION, run.injection), (DETECTION, run.observations)):
         if document:
             records.write_document(run_folder / name, document)
-    (folder / "crash" / "journal.json").touch()
+    (folder / "crash" / "folder").touch()
     row = {"fault": "crash", "exit": 0, "injected": at(5), "undone": at(15), "is_unconfirmed": is_unconfirmed}
     (folder / "faults.json").write_text(json.dumps({"faults": [row]}))
     return folder

@@ -13,7 +13,7 @@ import scipy  # loads `stats` on first use
 from experimento.comparison.statements import state_results
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detect.detection import estimate_end, estimate_min_seconds
-from experimento.faults.experiment import FaultLoad, RepeatPlan
+from experimento.faults.plan import FaultLoad, RepeatPlan
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
 from experimento.reports import formats

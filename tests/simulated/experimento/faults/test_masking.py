@@ -16,9 +16,9 @@ from experimento.cli.report import command as report_command
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.detect.detection import LiveRequests
 from experimento.faults.report import document as report
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.verdict_text import list_detection_lines
-from experimento.faults.runner import FaultRun
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.measures import measure_run
 from experimento.reports.detection import list_measured_rows

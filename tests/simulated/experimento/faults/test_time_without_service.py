@@ -13,10 +13,10 @@ from comun.errors import ConfigurationError
 from comun.messages import Status
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.report import document as report
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.verdict_text import list_figure_lines
-from experimento.faults.runner import FaultRun
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize
 from experimento.judgement.time_without_service import summarize_time_without_service

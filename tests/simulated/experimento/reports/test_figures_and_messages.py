@@ -12,12 +12,12 @@ from experimento.capacity.report import summarize_search
 from experimento.capacity.search import Capacity, LoadProbe, SearchEnd
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.experiment import FaultLoad
+from experimento.faults.plan import FaultLoad
 from experimento.faults.report import document as fault_report
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.rerun import choose_deciding_options
 from experimento.faults.report.verdict_text import count_deciding_repetitions
-from experimento.faults.runner import FaultRun
 from experimento.judgement.measures import measure_run
 from experimento.judgement.wording import format_sentences
 from experimento.reports import formats

@@ -1,7 +1,6 @@
 """`[request] count_by`: the value of a response, its counts by period, and their reports."""
 
 import csv
-import json
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,19 +8,19 @@ import pytest
 
 from comun.errors import ConfigurationError
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.experiment import FaultLoad
+from experimento.faults.plan import FaultLoad
 from experimento.faults.report import document as fault_report
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
 from experimento.faults.report.outcome import measure_result
-from experimento.faults.runner import FaultRun
 from experimento.judgement.fault_signs import list_signs
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize
 from experimento.judgement.value_counts import MOST_LISTED, count_values
 from experimento.reports.formats import render
-from experimento.reports.judge_folder import judge_folder, store_fault_times
+from experimento.reports.judge_folder import judge_folder
 from experimento.runs.events import Event, EventKind
-from experimento.runs.records import NoValue, Record, RequestOutcome
+from experimento.runs.records import FAULT_TIMES, NoValue, Record, RequestOutcome, write_document
 from experimento.runs.run_folder import Run
 from experimento.system.reading import parse_system
 from experimento.system.request.answers import Answer
@@ -145,9 +144,8 @@ def test_the_periods_are_those_of_the_faults_table_also_in_the_stored_run(tmp_pa
     assert "| b | 0 | 9 | 0 | 9 |" in fault_report.render_markdown([fault_run])
     assert fault_report.render_page([fault_run], FaultLoad(), "").count('class="lane"') == 2
 
-    store_fault_times(folder, run, result.times)
-    stored = json.loads((folder / "summary.json").read_text())["count_by"]
-    assert stored == judge_folder(folder, ())["count_by"] == serialise_fault_run(fault_run)["count_by"]
+    write_document(folder / FAULT_TIMES, result.times)
+    assert judge_folder(folder, ())["count_by"] == serialise_fault_run(fault_run)["count_by"]
 
 
 def test_the_pause_between_two_injections_counts_as_after():

@@ -9,7 +9,7 @@ import pytest
 
 from comun.config.settings import Settings
 from experimento.faults.inject.early_end import make_end_check
-from experimento.faults.target import FaultScope
+from experimento.faults.target import find_target
 from tests.support.waiting import wait_until
 
 FILE = """name = 'shop'
@@ -36,8 +36,9 @@ def start(tmp_path):
 
 def make_check(folder, fault):
     (folder / "experiment.toml").write_text(FILE)
-    scope = FaultScope.of_file(Settings(var_dir=folder / "var"), str(folder / "experiment.toml"))
-    return make_end_check(scope, scope.fault(fault))
+    target = find_target(Settings(var_dir=folder / "var"), str(folder / "experiment.toml"))
+    definition = target.find_fault(fault)
+    return make_end_check(target.make_injector(definition), definition)
 
 
 def test_a_kill_ends_with_a_new_process_and_not_with_another_instance(tmp_path, start):

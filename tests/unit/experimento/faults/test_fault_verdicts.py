@@ -21,11 +21,11 @@ from experimento.exits import Exit
 from experimento.faults.actions import end, inject
 from experimento.faults.catalogue import FAULTS, build_application_faults
 from experimento.faults.report import document as table
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.journal_times import find_replacement_time
 from experimento.faults.report.json_row import serialise_fault_run
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.verdict_text import describe_verdict, pick_worst_exit
-from experimento.faults.runner import FaultRun
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail

@@ -19,13 +19,14 @@ from comun.messages import Status
 from experimento.cli import faults, faults_run
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS, Fault
-from experimento.faults.experiment import FaultLoad, build_experiment, is_steady_after, list_errors, read_fault_times
+from experimento.faults.export import build_experiment
 from experimento.faults.inject.sandbox import Sandbox
+from experimento.faults.plan import ExperimentPlan, FaultLoad
 from experimento.faults.report import document as table
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import FaultResult, find_longest_wait, list_shortfalls, measure_result
 from experimento.faults.report.verdict_text import describe_verdict, pick_worst_exit
-from experimento.faults.runner import FaultRun
-from experimento.faults.target import STOCK, FaultScope
+from experimento.faults.target import STOCK, SuiteTarget, find_target
 from experimento.interrupt import interrupt_on_signals
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.wording import explain_assumption
@@ -176,11 +177,9 @@ def test_an_unreconciled_fault_run_is_inconclusive() -> None:
 def test_a_described_system_without_processes_is_not_the_suite(tmp_path: Path) -> None:
     path = tmp_path / "experiment.toml"
     path.write_text('name = "shop"\n[app]\n[put]\nurl = "http://shop/{id}"\n')
-    system = FaultScope.of_file(Settings(), str(path)).system
-    assert system is not None
-    assert system.tables.name == "shop"
+    assert find_target(Settings(), path).system.tables.name == "shop"
     for own in (STOCK, ""):
-        assert FaultScope.of_file(Settings(), str(own)).system is None
+        assert isinstance(find_target(Settings(), own), SuiteTarget)
 
 
 def test_one_clients_outage_is_not_the_sum_of_two_clients() -> None:
@@ -194,49 +193,14 @@ def test_there_are_more_than_thirty_faults_each_a_valid_experiment_that_json_can
     assert len(FAULTS) > 30
     assert all(name == fault.name for name, fault in FAULTS.items())
     for fault in FAULTS.values():
-        document = json.loads(json.dumps(build_experiment(fault, FaultLoad(), "/out")))
+        document = json.loads(
+            json.dumps(build_experiment(ExperimentPlan(fault, FaultLoad(), Path("/out")), Path("/var")))
+        )
         ensure_experiment_is_valid(document)
 
 
-def journal(**changed: Any) -> dict[str, Any]:
-    """Return the Chaos Toolkit journal of an experiment that ran to completion."""
-    runs = [
-        {"activity": {"name": name}, "status": "succeeded", "output": output}
-        for name, output in (("load", 0), ("inject", {"at": INJECTED}), ("undo", {"at": UNDONE}))
-    ]
-    steady = {"before": {"steady_state_met": True, "probes": []}, "after": {"steady_state_met": True, "probes": []}}
-    return {"status": "completed", "run": runs, "steady_states": steady, **changed}
-
-
-def test_a_completed_journal_gives_the_injection_and_undo_times() -> None:
-    assert list_errors(journal()) == []
-    assert read_fault_times(journal()) == (INJECTED, UNDONE)
-    assert is_steady_after(journal())
-    assert not is_steady_after(journal(steady_states={"before": None, "after": None}))
-
-
-def test_a_failed_initial_steady_state_is_an_error_even_if_the_journal_says_completed() -> None:
-    """Chaos Toolkit exits with 0 and reports "completed" when the steady state fails before the experiment."""
-    probe = {"activity": {"name": "steady"}, "status": "succeeded", "output": False, "tolerance_met": False}
-    steady = {"before": {"steady_state_met": False, "probes": [probe]}}
-    assert list_errors(journal(run=[], steady_states=steady)) == ["antes de empezar no se cumplía: steady"]
-
-
-def test_a_failed_action_is_reported_with_its_reason() -> None:
-    runs = journal()["run"]
-    runs[1] |= {"status": "failed", "output": None, "exception": ["Traceback", "SuiteError: no está en marcha", ""]}
-    assert list_errors(journal(run=runs)) == ["inject: no está en marcha"]
-    runs[1]["exception"] = ["chaoslib.exceptions.ActivityFailed: comun.errors.SuiteError: a.toml: no existe"]
-    assert list_errors(journal(run=runs)) == ["inject: a.toml: no existe"]
-    played = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))))
-    assert pick_worst_exit([played]) is Exit.UNAVAILABLE
-
-
-def test_an_error_of_the_load_is_said_once_and_points_to_its_output() -> None:
-    error = "SuiteError: La carga ha terminado con el código 69."
-    steps = build_experiment(FAULTS[NOTHING], FaultLoad(), "out")["method"][1:]
-    runs = [{"activity": step, "status": "failed", "exception": [error]} for step in steps]
-    fault_run = FaultRun(FAULTS[NOTHING], failed=tuple(list_errors(journal(run=runs))), output="out/output.txt")
+def test_an_error_of_the_load_points_to_its_output() -> None:
+    fault_run = FaultRun(FAULTS[NOTHING], failed=("La carga ha terminado con el código 69.",), output="out/output.txt")
     assert table.list_requirement_lines(fault_run) == [
         "✕ no se pudo hacer: La carga ha terminado con el código 69",
         "  Vea los detalles en out/output.txt",
@@ -294,9 +258,9 @@ def test_a_repeated_fault_gets_its_own_folder(tmp_path: Path, monkeypatch: pytes
     """In a shared folder, a repetition that wrote no results would be judged on those of the first run."""
     folders: list[str] = []
 
-    def note(fault: Fault, _load: FaultLoad, _made: object, folder: Path) -> FaultRun:
-        folders.append(folder.name)
-        return FaultRun(fault, failed=("nada",))
+    def note(plan: ExperimentPlan, _sandbox: object) -> FaultRun:
+        folders.append(plan.folder.name)
+        return FaultRun(plan.fault, failed=("nada",))
 
     monkeypatch.setenv("VAR_DIR", str(tmp_path))
     monkeypatch.setattr(faults_run, "run_fault", note)

@@ -5,8 +5,7 @@ from unittest.mock import Mock
 import pytest
 
 from comun.errors import SuiteError
-from experimento.faults import actions
-from experimento.faults.trial import ExperimentState
+from experimento.faults.load import Load
 from experimento.runs.records import RECORDS
 
 
@@ -25,8 +24,7 @@ def wait_for_load(folder, monkeypatch, run_at, request_at):
 
     clock.sleep = tick
     monkeypatch.setattr("experimento.processes.waiting.time", clock)
-    monkeypatch.setattr(actions, "_states", [ExperimentState(load=Mock())])
-    actions.loading(0, str(pointer), {})
+    Load(Mock(makes_own_faults=False), pointer).wait_for_start()
     return clock.monotonic()
 
 

@@ -12,12 +12,12 @@ from comun import secrets
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from comun.http.client import Response
-from experimento.faults import target
 from experimento.faults.detect import detection
-from experimento.faults.detect.observers import ReportedState
-from experimento.faults.detect.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
-from experimento.faults.detect.observers.url import StateUrl, SuiteTarget, classify_response
-from experimento.faults.target import FaultScope
+from experimento.faults.observers import ReportedState
+from experimento.faults.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
+from experimento.faults.observers.url import StateUrl, WatchedTarget, classify_response
+from experimento.faults.target import find_target
+from experimento.system.commands import run_fault_command
 from experimento.system.file.fault_tables import Monitor
 from experimento.workload.load import MonotonicClock
 from tests.support.waiting import free_port, wait_until
@@ -221,7 +221,7 @@ def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, conten
     )
     if content:
         path.write_text(content)
-    result = detection.check_monitor(FaultScope.of_file(Settings(), str(file)), seconds=0)
+    result = detection.check_monitor(find_target(Settings(), str(file)), seconds=0)
     assert (result[0], message in result[1]) == (passed, True)
 
 
@@ -230,18 +230,18 @@ def test_the_check_of_a_monitor_names_what_would_stop_an_experiment(path, conten
     [({"interval": 5, "period": None}, 5), ({"interval": 10, "period": 60}, 60), ({"interval": None}, 1)],
 )
 def test_the_period_of_a_target_is_its_check_interval_or_its_heartbeat(row, period):
-    assert SuiteTarget(SimpleNamespace(target=lambda _name: row), "backup").period() == period
+    assert WatchedTarget(SimpleNamespace(target=lambda _name: row), "backup").period() == period
 
 
 def test_a_failed_command_is_named_with_its_first_and_last_line_and_without_its_arguments(tmp_path):
     with pytest.raises(SuiteError) as raised:
-        target.run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
+        run_fault_command("echo first; echo no such service; exit 7 # secret", tmp_path, key="inject")
     assert str(raised.value) == "«inject (echo)» terminó con el código 7: first … no such service"
 
 
 def test_a_command_that_does_not_exit_is_an_error(tmp_path):
     with pytest.raises(SuiteError, match="en segundo plano"):
-        target.run_fault_command(
+        run_fault_command(
             f"exec '{sys.executable}' -c 'import time; time.sleep(600)'", tmp_path, key="undo", timeout=0.1
         )
 
@@ -263,7 +263,7 @@ def test_the_check_notices_a_key_that_the_monitor_lacks(tmp_path, monkeypatch, d
         f"name = 'a'\n[put]\nurl = 'http://127.0.0.1/'\n{faults}"
         "[monitor]\nurl = 'http://127.0.0.1/'\nwhere = { '/{component}/state' = 'down' }\n"
     )
-    passed, text = detection.check_monitor(FaultScope.of_file(Settings(), str(file)), seconds=0)
+    passed, text = detection.check_monitor(find_target(Settings(), str(file)), seconds=0)
     assert (passed, message in text) == (message == "se puede leer", True)
 
 
@@ -273,6 +273,6 @@ def test_no_part_of_a_secret_survives_the_shortening_of_outside_text(tmp_path, p
     secrets.register(canary)
     (tmp_path / "line").write_text(line := f"{'x' * padding} {canary} {'y' * padding}")
     with pytest.raises(SuiteError) as raised:
-        target.run_fault_command("cat line; exit 1", tmp_path, key="inject")
+        run_fault_command("cat line; exit 1", tmp_path, key="inject")
     page = classify_response(Response(500, {}, line.encode()), Monitor(url="http://127.0.0.1/", down="DOWN"))
     assert "canary" not in f"{raised.value} {page.text} {PATTERNS.match(line).text}"

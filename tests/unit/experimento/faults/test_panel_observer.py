@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from experimento.faults.detect.observers.panel import SuitePanel
+from experimento.faults.observers.panel import SuitePanel
 
 
 def make_state(now, *, receptors=1, web="ready", has_broker=True):

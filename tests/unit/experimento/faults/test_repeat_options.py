@@ -85,7 +85,8 @@ def test_a_repetition_that_cannot_work_is_refused(tmp_path, tables, words, messa
 
 def test_the_load_of_a_repeated_fault_runs_until_it_is_stopped(monkeypatch):
     document = show("receptor-down", "--rate", 10, "--require", "detection_p95<5s")
-    document["method"][0]["provider"]["arguments"]["options"].append("--with-fault")  # as the `load` action does
+    options = document["method"][0]["provider"]["arguments"]["options"]
+    del options[options.index("--require") : options.index("--require") + 2]  # only `faults` may pass that one
     order = order_of(document, monkeypatch)
     assert order.until_stopped
     assert order.model.duration > 72 * 10

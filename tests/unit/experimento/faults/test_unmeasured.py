@@ -16,9 +16,9 @@ from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import compare_two_runs
 from experimento.faults.catalogue import FAULTS
 from experimento.faults.report.document import build_row, format_summary_line
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
 from experimento.faults.report.outcome import measure_result
-from experimento.faults.runner import FaultRun
 from experimento.judgement.masking import NOTHING
 from experimento.judgement.measures import measure_run
 from experimento.judgement.summary import summarize

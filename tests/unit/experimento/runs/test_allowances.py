@@ -6,9 +6,9 @@ import pytest
 
 from experimento.exits import Exit
 from experimento.faults.catalogue import FAULTS
+from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.verdict_text import name_verdict
-from experimento.faults.runner import FaultRun
 from experimento.judgement.summary import summarize
 from experimento.reports.formats import render
 from experimento.reports.run_report import get_headline

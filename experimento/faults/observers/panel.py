@@ -8,8 +8,8 @@ from comun.i18n.language import _
 from comun.messages import Role
 from comun.store import heartbeat
 from comun.store.entries import DECODE_ERRORS
-from experimento.faults.detect.observers import CERTAIN, MonitorReport, ReportedState
-from experimento.faults.detect.observers.url import TIMEOUT
+from experimento.faults.observers import CERTAIN, MonitorReport, ReportedState
+from experimento.faults.observers.url import TIMEOUT
 from experimento.system.evidence.monitor_api import MonitorApi
 
 _LONGEST_CACHE = 5.0  # seconds by which the states of two API processes may differ in age

@@ -12,7 +12,7 @@ from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
-from experimento.faults.detect.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
 from experimento.sources.lines import LinePattern
 from experimento.system.evidence.monitor_api import MonitorApi, NotFound
 from experimento.system.file.fault_tables import Monitor
@@ -105,7 +105,7 @@ def _has_match(key: str, monitor: Monitor, body: str) -> bool:
 _TICK = 1.0  # seconds between two evaluations of the monitor's alerts
 
 
-class SuiteTarget:
+class WatchedTarget:
     """A target of the suite's monitor. It is down from the moment at which the monitor opens an incident."""
 
     shows_up = True

@@ -16,8 +16,8 @@ from pathlib import Path
 import psutil
 
 from comun.errors import SuiteError
-from experimento.faults.detect.observers import MonitorView, ReportedState
-from experimento.faults.detect.observers.observer import StateObserver
+from experimento.faults.observers import MonitorView, ReportedState
+from experimento.faults.observers.observer import StateObserver
 from experimento.processes.find import is_table_running
 from experimento.processes.machine import DENIED, list_listeners, list_serving_processes, list_used_ports
 from experimento.processes.pids import find_main_pids

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from comun.secrets import mask
-from experimento.faults.detect.observers import CERTAIN, MonitorReport, MonitorView, ReportedState
-from experimento.faults.detect.observers.log import MonitorLog
+from experimento.faults.observers import CERTAIN, MonitorReport, MonitorView, ReportedState
+from experimento.faults.observers.log import MonitorLog
 from experimento.runs.detection import Obstacle
 from experimento.sources import Gap, add_gaps
 

@@ -4,10 +4,10 @@ from collections.abc import Sequence
 
 from comun.inputs.id_spelling import canonical
 from comun.secrets import mask
-from experimento.faults.detect.observers import SHOWN, ReportedState
-from experimento.faults.detect.observers.log import LINE_PATIENCE, Log, quote_line
-from experimento.faults.detect.observers.observer import BLIND, StateObserver
 from experimento.faults.detect.pairing import Arrival
+from experimento.faults.observers import SHOWN, ReportedState
+from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
+from experimento.faults.observers.observer import BLIND, StateObserver
 from experimento.sources import Clock, Entry, Gap, add_gaps
 from experimento.sources.lines import LinePattern
 

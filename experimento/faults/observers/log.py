@@ -8,7 +8,7 @@ from comun.i18n.language import _, get_text
 from comun.inputs.id_spelling import id_text
 from comun.inputs.text_reader import MIB
 from comun.secrets import mask
-from experimento.faults.detect.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
 from experimento.sources import Clock, Entry, Gap, Reading, Source
 from experimento.sources.command import EndingCommand, FollowedCommand
 from experimento.sources.file import LogFile
