@@ -224,10 +224,16 @@ def _check_confirmations(system: System) -> Iterator[CheckResult]:
         if table.confirm_key:
             failure = Confirmation(table, system.folder).find_failure()
             yield not failure, f"[[fault]] {table.name}, {table.confirm_key}: " + (failure or _("funciona"))
+        elif table.inject and system.tables.monitor:
+            message = _(
+                "una alarma del monitor basta para mostrar el fallo y medir su detección. confirm_url solo sirve si el "
+                "fallo detiene esa dirección"
+            )
+            yield True, f"[[fault]] {table.name}: {message}"
         elif table.inject:
             message = _(
-                "si ninguna petición, alarma o proceso de esta máquina muestra el fallo, el veredicto no será "
-                "concluyente. Para evitarlo, {how}",
+                "si ninguna petición ni ningún [[process]] muestra el fallo, el veredicto no será concluyente. Para "
+                "evitarlo, {how}",
                 how=_(HOW_TO_CONFIRM),
             )
             yield None, f"[[fault]] {table.name}: {message}"

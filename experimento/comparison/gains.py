@@ -353,7 +353,7 @@ def _list_seen_outage_times(side: Side) -> list[float]:
 
 
 def _measure_time_to_inject(fault: InjectionTimes) -> int:
-    return fault.injected - fault.started
+    return fault.injected - fault.earliest
 
 
 def _measure_time_to_undo(fault: InjectionTimes) -> int:

@@ -12,7 +12,7 @@ from experimento.comparison.differences import Differences, compare_experiments
 from experimento.comparison.sides import ComparedRun, RunComparison, StoredFault
 from experimento.comparison.two_runs import Figure
 from experimento.exits import Exit
-from experimento.judgement.fault_signs import excuse_unseen_misses, is_unseen, list_signs
+from experimento.judgement.fault_signs import excuse_doubtful_misses, is_unseen, list_signs
 from experimento.judgement.masking import INSTANT, list_active_faults
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import RequirementResult, Summary
@@ -66,11 +66,12 @@ class JudgedRun:
     @cached_property
     def holds(self) -> list[int]:
         """The microseconds for which the tool kept each injection; 0 for one that has no duration, such as a kill."""
-        injection = self.run.injection
-        if self.run.detection is None and injection and injection["undoing"]:
-            hold = injection["undoing"] - injection["injected"]
-            return [hold if hold >= INSTANT else 0]
-        return [fault.undoing - fault.injected for fault in list_active_faults(self.run)]
+        faults = list_active_faults(self.run)
+        are_instant = (self.run.injections and fault.real_undo - fault.injected < INSTANT for fault in faults)
+        return [
+            0 if is_instant else fault.undoing - fault.injected
+            for fault, is_instant in zip(faults, are_instant, strict=True)
+        ]
 
     @property
     def is_unconfirmed(self) -> bool:
@@ -223,7 +224,7 @@ def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -
     borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, measures)]
     if borrowed:
         results |= {result["text"]: result for result in summarize(run, borrowed)["requirements"]}
-    return JudgedRun(excuse_unseen_misses(run, list_signs(run, measures)), compared.fault, measures, summary, results)
+    return JudgedRun(excuse_doubtful_misses(run, list_signs(run, measures)), compared.fault, measures, summary, results)
 
 
 def _can_judge(requirement: Requirement, measures: Measures) -> bool:

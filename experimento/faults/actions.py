@@ -33,9 +33,11 @@ from experimento.faults.active_fault import ActiveFault
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.detection import run_detection
 from experimento.faults.detect.own_faults import watch_own_faults
+from experimento.faults.export import PLANNED_KEYS
 from experimento.faults.inject.locks import hold_lock
 from experimento.faults.load import Load, NoLoad
 from experimento.faults.plan import ExperimentOutcome, FaultPeriod, RepeatPlan
+from experimento.faults.procedure import hold_fault
 from experimento.faults.report.document import format_summary_line, list_requirement_lines
 from experimento.faults.report.fault_run import judge_fault
 from experimento.faults.report.verdict_text import list_figure_lines
@@ -62,6 +64,11 @@ class _Experiment:
     @property
     def has_begun(self) -> bool:
         return bool(self.load or self.fault or self.failure)
+
+    def record(self, period: FaultPeriod) -> dict[str, int]:
+        """Keep the times of the last injection and undo, and return them as a step's output."""
+        self.period = period
+        return {"injected": period.injected, "undone": period.undone}
 
     def require_load(self) -> Load:
         """Wait for the step that starts the load. Raises SuiteError if a step has failed."""
@@ -247,8 +254,20 @@ def end(fault: str, configuration: Configuration = None) -> dict[str, int | None
         _undo_leftovers(_find_target(configuration))
         return {"at": Clock().now(), "back": 0}
     with _session.run_step(configuration) as experiment:
-        experiment.period = active.undo(None if experiment.failure else experiment.load)
+        experiment.period = active.undo()
         return {"at": experiment.period.undone, "back": experiment.period.back}
+
+
+def hold(fault: str, requests: int, configuration: Configuration = None) -> dict[str, int]:
+    """Inject and undo a fault whose length, or number of injections, the run itself decides. Raises SuiteError.
+
+    With `requests`, then stop the load once it has that many. Returns the same as `repeat`.
+    """
+    with _session.run_step(configuration) as experiment:
+        running = experiment.require_load()
+        active = _session.prepare_fault(fault, configuration)
+        experiment.fault = active.definition
+        return experiment.record(hold_fault(active, running, requests))
 
 
 def repeat(
@@ -262,8 +281,7 @@ def repeat(
         running = experiment.require_load()
         active = _session.prepare_fault(fault, configuration, is_repeated=True)
         experiment.fault = active.definition
-        experiment.period = run_detection(active, RepeatPlan(**plan), running, seconds)
-        return {"injected": experiment.period.injected, "undone": experiment.period.undone}
+        return experiment.record(run_detection(active, RepeatPlan(**plan), running, seconds))
 
 
 def watch(
@@ -277,8 +295,7 @@ def watch(
         target = _find_target(configuration)
         running = _find_load(experiment, told, configuration)
         experiment.fault = _find_fault(target, fault, configuration)
-        experiment.period = watch_own_faults(target, experiment.fault, RepeatPlan(**plan), running, seconds)
-        return {"injected": experiment.period.injected, "undone": experiment.period.undone}
+        return experiment.record(watch_own_faults(target, experiment.fault, RepeatPlan(**plan), running, seconds))
 
 
 def before_experiment_control(context: object, **_others: object) -> None:
@@ -306,7 +323,8 @@ def _find_target(configuration: Configuration) -> Target:
 
 def _find_fault(target: Target, name: str, configuration: Configuration) -> Fault:
     fault = target.find_fault(name)
-    return replace(fault, recovers=float((configuration or {}).get("recovers", 0)) or fault.recovers)
+    planned: dict[str, Any] = {key: float(value) for key, value in (configuration or {}).items() if key in PLANNED_KEYS}
+    return replace(fault, **planned)
 
 
 def _find_load(experiment: _Experiment, told: str, configuration: Configuration) -> Load:

@@ -15,6 +15,9 @@ DEFAULT_DURATION = 5.0  # default duration of a fault, in seconds
 # Recovery limits in seconds.
 WORKER = 5.0
 BROKER = 10.0
+LONGEST_HOLD = 600  # seconds for which a fault is held, or repeated, to prove a requirement
+_LEAST_WATCH = 10.0  # seconds of load after a fault is undone
+_COMMANDS = 1.5  # seconds that `inject` and `undo` take from the time in which the recovery is watched
 
 # Reasons why availability may fall below 99 % during a fault. The accounting must still be exact.
 _NO_API = N_("no queda ningún proceso de la API que atienda")
@@ -44,11 +47,18 @@ class Fault:
     place: SandboxKind = SandboxKind.PLAIN
     recovers: float = WORKER  # seconds allowed for recovery after it is undone
     excuse: str = ""  # why the default requirements exclude the fault and its recovery time
+    outlasts: float = 0.0  # if set, it is held until the outage that clients are in has lasted so many seconds
+    repeats_to_mask: bool = False  # it is injected again while `masked` lacks requests
 
     @property
     def is_unchecked(self) -> bool:
         """Whether it is a user's command whose effect nothing confirms."""
         return self.action == "command" and not self.arguments.get("confirm_key")
+
+    @property
+    def watch_time(self) -> float:
+        """The seconds of load after its undo that can show a late recovery."""
+        return max(_LEAST_WATCH, self.recovers + _COMMANDS)
 
     @property
     def is_own(self) -> bool:

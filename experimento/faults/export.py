@@ -7,22 +7,23 @@ from typing import Any
 from comun.i18n.language import _
 from experimento.faults.plan import ExperimentPlan
 
+PLANNED_KEYS = ("lasts", "recovers", "outlasts", "repeats_to_mask")  # the fields of `Fault` that a plan may change
 _ACTIONS = "experimento.faults.actions"
 
 
 def build_experiment(plan: ExperimentPlan, var_dir: Path, file: Path | None = None) -> dict[str, Any]:
     """Return the document. It names the system of the experiment `file`, or else the suite, so it runs anywhere."""
     fault = plan.fault
-    watched = {"fault": fault.name} if fault.is_unchecked and not plan.repeat else {}
+    watched = {"fault": fault.name} if fault.action == "command" and not plan.repeat else {}
     steady = _make_activity("probe", _("todos los procesos listos, y nada en curso"), "steady", judge=False, **watched)
     verdict = _make_activity("probe", _("el código de salida del veredicto es 0"), "verdict")
     undo = _make_activity("action", "undo", "end", fault=fault.name)
     target = {"var_dir": {"type": "env", "key": "VAR_DIR", "default": str(var_dir)}, "experiment": str(file or "")}
-    limit = {"recovers": plan.load.recovers} if plan.load.recovers else {}
+    planned = {key: getattr(fault, key) for key in PLANNED_KEYS}
     return {
         "title": fault.name,
         "description": fault.title,
-        "configuration": target | limit,
+        "configuration": target | planned,
         "controls": [{"name": "experimento", "provider": {"type": "python", "module": _ACTIONS}}],
         "runtime": {"rollbacks": {"strategy": "always"}},  # by default an interrupted experiment is not rolled back
         "steady-state-hypothesis": {
@@ -39,7 +40,9 @@ def _list_steps(plan: ExperimentPlan, undo: dict[str, Any]) -> list[dict[str, An
     fault = plan.fault
     paths = {"out": str(plan.folder), "told": str(plan.pointer)}
     requirements = list(plan.load.unloaded_requirements)
-    if plan.repeat is None:
+    if plan.repeat is None and (plan.load.least_requests or fault.action == "command" or fault.outlasts):
+        steps = [_make_activity("action", "hold", "hold", fault=fault.name, requests=plan.load.least_requests)]
+    elif plan.repeat is None:
         inject = _make_activity("action", "inject", "inject", fault=fault.name)
         steps = [{**inject, "pauses": {"after": fault.lasts}}, undo]
     else:

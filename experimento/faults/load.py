@@ -5,6 +5,7 @@ import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
+from functools import cached_property
 from pathlib import Path
 from typing import cast
 
@@ -14,6 +15,7 @@ from comun.config.durations import spoken
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.inject.injections import has_records, start_load
+from experimento.faults.live_requests import LiveRequests
 from experimento.faults.plan import ExperimentPlan
 from experimento.faults.target import ApplicationTarget, Target, require_application
 from experimento.processes.waiting import wait_until
@@ -48,6 +50,11 @@ class Load:
     def began(self) -> int:
         """A time just before its first request, in microseconds since the epoch."""
         return self._pointer.stat().st_mtime_ns // 1_000
+
+    @cached_property
+    def requests(self) -> LiveRequests:
+        """Those that have ended so far. Raises UnreadableRun until the load has started."""
+        return LiveRequests(self.folder)
 
     @property
     def is_running(self) -> bool:

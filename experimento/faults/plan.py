@@ -43,9 +43,9 @@ class FaultLoad:
     rate: float | None = None  # requests a second of an open model
     repeat: RepeatPlan | None = None  # with it, the load lasts for the repetitions, and `seconds` is its minimum
     baseline: float = 0.0  # the least seconds before the fault, in which `masked` learns the usual answers
-    recovers: float | None = None  # seconds of `--recovers`, which replace each fault's own limit
     monitor_entries: tuple[FileEntry, ...] = ()  # the `[monitor]` of a file for the suite, whose `load` gets no file
     hypothesis: Mapping[str, str] = field(default_factory=dict)  # that file's field of `run.json`
+    least_requests: int = 0  # if set, the load goes on until it has so many, and has watched the last recovery
     unloaded_requirements: tuple[str, ...] = ()  # those of a file without `[put]`, for which no `load` runs
 
     @property
@@ -92,16 +92,17 @@ class ExperimentPlan:
             options += ["--maintenance", "{:.1f}s-{:.1f}s".format(*compute_excused_window(self.fault, load))]
         if hours := self.fault.arguments.get("hours"):
             options += ["--clock-step", f"{abs(hours)}h"]
-        if load.repeat:
+        if load.repeat or load.least_requests:
             options.append("--until-stopped")
         return options
 
 
 class Span(NamedTuple):
-    """When an injection, or an undo, started and ended."""
+    """When a fault began, or was undone. Times are microseconds since the epoch."""
 
-    start: int
-    end: int
+    start: int  # of the command
+    end: int  # it had returned, or the component was first seen broken
+    last_working: int = 0  # the component was seen working as late as this; 0: not after `start`
 
 
 class FaultPeriod(NamedTuple):

@@ -3,6 +3,7 @@
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -21,7 +22,6 @@ from experimento.faults.catalogue import (
     make_own_fault,
 )
 from experimento.faults.inject.busy_worker import list_busy_faults
-from experimento.faults.inject.confirmation import Confirmation
 from experimento.faults.inject.injections import QUIET
 from experimento.faults.inject.injector import (
     ApplicationInjector,
@@ -32,6 +32,7 @@ from experimento.faults.inject.injector import (
 )
 from experimento.faults.observers import MonitorView
 from experimento.faults.observers.log import MonitorLog, StatePatterns, open_log
+from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.sign_watch import SignWatch
 from experimento.faults.observers.url import StateUrl, WatchedTarget
@@ -96,12 +97,8 @@ class Target(ABC):
     @abstractmethod
     def record_event(self, fault: Fault, kind: EventKind) -> None: ...
 
-    def find_confirmation(self, fault: Fault) -> Confirmation | None:
-        """Return the key that confirms a fault, if it has one."""
-        return None
-
     def watch_signs(self, fault: Fault, now: Clock, *, reads_monitor: bool) -> SignWatch | None:
-        """Start to look for the signs of a fault, if it needs them."""
+        """Start to look for the signs of a user's command. The suite's own injections need none."""
         return None
 
     @abstractmethod
@@ -211,20 +208,13 @@ class ApplicationTarget(Target):
     def record_event(self, fault: Fault, kind: EventKind) -> None:
         fault_events.record_fault_event("", self.history, fault.name, kind)
 
-    def find_confirmation(self, fault: Fault) -> Confirmation | None:
-        for table in self.system.tables.fault:
-            if table.name == fault.name and table.confirm_key:
-                return Confirmation(table.model_copy(update={"recovers": fault.recovers}), self.system.folder)
-        return None
-
     def watch_signs(self, fault: Fault, now: Clock, *, reads_monitor: bool) -> SignWatch | None:
-        if not fault.is_unchecked:
+        if fault.action != "command":
             return None
-        try:
-            monitor = self.open_monitor(fault, now) if reads_monitor else None
-        except SuiteError:  # the file may have none, and no requirement is about it
-            monitor = None
-        return SignWatch(self.system, now, monitor)
+        with suppress(SuiteError):  # the file may have no monitor, and no requirement is about it
+            if reads_monitor:
+                return SignWatch(self.system, fault, now, StateObserver(self.open_monitor(fault, now), now))
+        return SignWatch(self.system, fault, now)
 
     def resolve_monitor(self, fault: Fault) -> Monitor:
         if (monitor := self.system.tables.monitor) is None:

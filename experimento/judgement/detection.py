@@ -39,6 +39,7 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
     "refuted": N_("un requisito ya no se puede cumplir; con --repeat se hacen todas"),
     "unrecovered": N_("las peticiones seguían fallando al acabar el plazo de recuperación"),
     "unseen": N_("nada mostró algunas inyecciones, que pudieron no romper nada"),
+    "late_start": N_("un puerto se cerró después de «inject», así que el fallo pudo empezar tarde"),
     "load_ended": N_("la carga terminó antes que las repeticiones"),
     "no_fault": N_("no se vio ningún fallo; lo último que se leyó en su registro: {detail}"),
     "no_alarm": N_("no se vio ninguna alarma; lo último que se leyó del monitor: {detail}"),

@@ -157,7 +157,8 @@ def _count_successes(requirement: Requirement, side: Transitions) -> tuple[int, 
         return side.seen, len(side) - side.missed
     complies = COMPLIES[requirement.operator]
     certain = sum(complies(delay, requirement.value) for delay in side.delays)
-    possible = sum(complies(max(0, member.silent_until - member.latest), requirement.value) for member in side.members)
+    least_delays = (0 if member.may_be_later else member.silent_until - member.latest for member in side.members)
+    possible = sum(complies(max(0, delay), requirement.value) for delay in least_delays)
     return certain, possible
 
 
@@ -322,8 +323,6 @@ def _list_qualifications(record: FaultRecord, side: Transitions) -> list[str]:
     parts = []
     if side.late:
         sentence = N_("en {n} de ellos la alarma llegó tarde, pasado el plazo de {timeout}")
-        if record.has_ends:
-            sentence = N_("en {n} de ellos la alarma llegó tarde, pasado el plazo de {timeout} y ya deshecho el fallo")
         parts.append(_(sentence, n=count(side.late), timeout=format_duration(record.timeout)))
     if side.unobserved:
         causes = "; ".join(detection.list_obstacles(side))

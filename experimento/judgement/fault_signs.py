@@ -1,8 +1,8 @@
 """Decide whether anything showed that a user's `inject` broke a component. Times are microseconds.
 
 A command that breaks nothing looks like a perfectly masked fault, and like one that the monitor missed. So without a
-confirmation key, each injection needs a *sign*: an alarm, a process or port that went, more failed or hanging requests
-than usual, or a change in who answers.
+confirmation key, each injection needs a *sign*: an alarm, a `[[process]]` that went, more failed or hanging requests
+than usual, or a change in who answers. Any other port that closed only gives advice.
 """
 
 from collections import Counter
@@ -16,12 +16,12 @@ from comun.i18n.language import N_, _
 from comun.stats.intervals import ALPHA
 from comun.text import clean
 from experimento.judgement.detection import HOUR, bound_false_alarm_rate
-from experimento.judgement.masking import InjectionTimes, flag_during_faults, list_active_faults
+from experimento.judgement.masking import INSTANT, InjectionTimes, flag_during_faults, list_active_faults
 from experimento.judgement.measures import Measures, count_unknown_outcomes, flag_unjudged
-from experimento.judgement.time_without_service import SLOW_FACTOR, STALL, measure_outages
+from experimento.judgement.time_without_service import SLOW_FACTOR, STALL, Confidence, measure_outages
 from experimento.judgement.value_counts import MOST_LISTED
 from experimento.judgement.witness_times import assume_earliest_ends
-from experimento.runs.detection import Observations, Repetition, SignCode
+from experimento.runs.detection import Repetition, SignCode
 from experimento.runs.fault_record import FaultRecord
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.run_folder import Run
@@ -39,6 +39,7 @@ _SIGNS: Mapping[SignCode, str] = {
     "port": N_("el puerto {detail} se quedó sin su proceso"),
     "alarm": N_("el monitor avisó"),
 }
+_OF_PROCESS: Sequence[SignCode] = ("ended", "stopped", "port")
 _SIGN_ALPHA = 0.005  # the chance that the requests seem to show an injection that broke nothing
 
 
@@ -60,7 +61,11 @@ def list_signs(run: Run, measures: Measures) -> list[str]:
     if not needs_signs(run):
         return []
     faults = list_active_faults(run)
-    signs = {sign["injection"]: _(_SIGNS[sign["code"]], detail=clean(sign["detail"])) for sign in run.signs or ()}
+    signs = {
+        sign["injection"]: _(_SIGNS[sign["code"]], detail=clean(sign["detail"]))
+        for sign in run.signs or ()
+        if sign["code"] in _SIGNS
+    }
     if run.detection:
         signs = dict.fromkeys(_list_alarmed(run.detection), _(_SIGNS["alarm"])) | signs
         starts = run.detection.failures.members  # what came after the monitor's time shows no fault within it
@@ -72,45 +77,81 @@ def list_signs(run: Run, measures: Measures) -> list[str]:
     return [signs.get(number, "") for number in range(len(faults))]
 
 
+def is_shown_by_requests(run: Run, measures: Measures) -> bool:
+    """Return whether the requests show the latest injection."""
+    faults = list_active_faults(run)
+    return bool(run.records) and len(faults) - 1 in dict(_iter_request_signs(run, measures, faults))
+
+
+def flag_timed(run: Run) -> list[bool]:
+    """Return whether the beginning of each injection's fault is known, from a key, a process or the suite itself."""
+    is_known = not needs_signs(run) and bool(run.detection or run.injections)
+    timed = _find_signs(run, *_OF_PROCESS)
+    return [is_known or number in timed for number in range(len(list_active_faults(run)))]
+
+
+def has_vague_beginning(run: Run) -> bool:
+    """Return whether a confirmation key would time a fault better: a port closed late, or `inject` was slow."""
+    is_slow = any(fault.injected - fault.earliest > INSTANT for fault in list_active_faults(run))
+    return needs_signs(run) and bool(is_slow or _find_maybe_late(run))
+
+
+def was_held_longer(run: Run) -> bool:
+    """Return whether a vain wait for a `[[process]]` kept a fault beyond its `lasts`."""
+    return bool(_find_signs(run, "held_longer"))
+
+
 def is_unseen(signs: Sequence[str]) -> bool:
     """Return whether a fault was injected, and nothing ever showed it."""
     return bool(signs) and not any(signs)
 
 
-def explain_unseen() -> str:
+def advise_confirmation(run: Run | None = None) -> str:
+    """Return the line of the experiment file that would show a fault and its beginning."""
+    if run and not needs_signs(run):
+        return _("use un «inject» que rompa el componente al instante, o alargue «lasts»")
+    ports = Counter(sign["detail"] for sign in (run and run.signs) or () if sign["code"] in ("closed", "closed_late"))
+    if not ports:
+        return _(HOW_TO_CONFIRM)
+    ((port, _times),) = ports.most_common(1)
+    advice = N_(
+        'se cerró el puerto {port}; si es el del componente, añada al [[fault]] confirm_url = "tcp://127.0.0.1:{port}"'
+    )
+    return _(advice, port=clean(port))
+
+
+def explain_unseen(run: Run | None = None) -> str:
     """Say that nothing showed the fault, and which line of the experiment file would."""
-    return f"{_(UNSEEN)}: {_(HOW_TO_CONFIRM)}"
+    return f"{_(UNSEEN)}: {advise_confirmation(run)}"
 
 
-def excuse_unseen_misses(run: Run, signs: Sequence[str]) -> Run:
-    """Return the run with the observations of `excuse_misses`."""
-    return replace(run, observations=excuse_misses(run.observations, signs)) if run.observations else run
+def excuse_doubtful_misses(run: Run, signs: Sequence[str]) -> Run:
+    """Return the run without the misses, and the late alarms, of faults that may not have begun by then.
 
-
-def excuse_misses(observations: Observations, signs: Sequence[str]) -> Observations:
-    """Return the observations with no miss for an injection that nothing showed. There may have been no fault."""
-    if all(signs):
-        return observations
-
-    def excuse(repetition: Repetition) -> Repetition:
-        failure = repetition["failure"].copy()
-        if failure["outcome"] == "missed" and ("late" not in failure or "outlived" in failure):
-            failure.pop("late", None)
-            failure |= {"outcome": "unobserved", "obstacle": {"code": "unseen", "detail": ""}}
-        if failure["outcome"] == "unobserved":
-            failure["after"] = failure["start"]
-        return {**repetition, "failure": failure}
-
-    pairs = zip(observations["repetitions"], signs, strict=True)
-    return {**observations, "repetitions": [repetition if sign else excuse(repetition) for repetition, sign in pairs]}
-
-
-def drop_unseen_injections(run: Run, signs: Sequence[str]) -> Run:
-    """Return the run as if only the injections that something showed had been made."""
-    if run.observations is None:
+    An injection that nothing showed may have broken nothing. If a port closed after it, it may have taken effect late.
+    """
+    maybe_late = _find_maybe_late(run)
+    if run.observations is None or not signs or (all(signs) and not maybe_late):
         return run
-    repetitions = [repetition for repetition, sign in zip(run.observations["repetitions"], signs, strict=True) if sign]
+    repetitions: list[Repetition] = []
+    for number, (repetition, sign) in enumerate(zip(run.observations["repetitions"], signs, strict=True)):
+        failure = repetition["failure"].copy()
+        is_unshown = not sign and ("late" not in failure or "outlived" in failure)
+        if failure["outcome"] == "missed" and (is_unshown or number in maybe_late):
+            failure.pop("late", None)
+            failure |= {"outcome": "unobserved", "obstacle": {"code": "late_start" if sign else "unseen", "detail": ""}}
+        failure["may_be_later"] = number in maybe_late or (failure["outcome"] == "unobserved" and not sign)
+        repetitions.append({**repetition, "failure": failure})
     return replace(run, observations={**run.observations, "repetitions": repetitions})
+
+
+def _find_maybe_late(run: Run) -> set[int]:
+    return _find_signs(run, "closed_late") - _find_signs(run, *_OF_PROCESS)
+
+
+def _find_signs(run: Run, *codes: SignCode) -> set[int]:
+    """Return the injections that have a stored sign with one of these codes."""
+    return {sign["injection"] for sign in run.signs or () if sign["code"] in codes}
 
 
 def _list_alarmed(record: FaultRecord) -> list[int]:
@@ -146,7 +187,7 @@ def _iter_request_signs(run: Run, measures: Measures, faults: Sequence[Injection
         is_during = is_judged & (measures.intended >= fault.injected) & is_decided
         is_just_before = (measures.intended >= healthy_since) & (measures.done < fault.started)
         healthy_since = fault.undone
-        has_outage = bool(outages) and outages[number].first_seen_down < fault.undoing
+        has_outage = bool(outages) and outages[number].is_noticed_before(fault.undoing, Confidence.CERTAIN)
         if has_outage or _compute_rise_chance(is_bad[is_usual], is_bad[is_during]) <= _SIGN_ALPHA:
             yield number, _("hubo más peticiones sin servir, o lentas, que sin el fallo")
         elif _have_values_changed(values[is_just_before & has_value].tolist(), values[is_during & has_value].tolist()):

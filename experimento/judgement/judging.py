@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple, assert_never, cast
 
 import numpy as np
@@ -33,7 +34,16 @@ from experimento.judgement.explanation import (
     explain_plain_failure,
     explain_renewals,
 )
-from experimento.judgement.masking import estimate_masked_share, explain_masking_doubt, select_requests
+from experimento.judgement.fault_signs import advise_confirmation, flag_timed, list_signs
+from experimento.judgement.masking import (
+    InjectionTimes,
+    Masking,
+    begin_at_earliest,
+    begin_at_latest,
+    estimate_masked_share,
+    explain_masking_doubt,
+    select_requests,
+)
 from experimento.judgement.measures import (
     Measures,
     compute_share_by_time,
@@ -143,7 +153,8 @@ def _judge_requirement(evidence: RunEvidence, requirement: Requirement) -> Item:
         case Metric.REPORTED:
             return _judge_sample(evidence, requirement, _judge_reported)
         case Metric.MASKED:
-            return _judge_sample(evidence, requirement, _judge_masked)
+            signs = list_signs(evidence.run, evidence.measures)
+            return _judge_sample(evidence, requirement, partial(_judge_masked, signs=signs))
         case Metric.GET | Metric.HOP | Metric.END_TO_END:
             return _judge_sample(evidence, requirement, _judge_percentile)
         case Metric.FAILED:
@@ -251,18 +262,39 @@ def _judge_reported(run: Run, measures: Measures, requirement: Requirement, assu
     return _attach_time_claim(item, measures.clock[measures.answered], available, run.plan, assumption.pace)
 
 
-def _judge_masked(run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption) -> Item:
-    """Judge the share of the clients who did not notice a fault: they were served, and their answer was no worse."""
-    item = _judge_served_during_faults(run, measures, requirement, assumption)
+def _judge_masked(
+    run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption, signs: Sequence[str]
+) -> Item:
+    """Judge the share of the clients who did not notice a fault: they were served, and their answer was no worse.
+
+    "Met" must hold for the worst reading of when the faults began, and "not met" for the best.
+    """
+
+    def judge_reading(faults: list[InjectionTimes] | None = None) -> Item:
+        requests = select_requests(run, measures, faults)
+        return _judge_served_during_faults(run, measures, requirement, assumption, requests)
+
+    item = judge_reading()
+    if item["verdict"] == Verdict.MET and (any(signs) or not signs):
+        timed = flag_timed(run)
+        shown = list(map(bool, signs)) or [True] * len(timed)
+        if judge_reading(begin_at_latest(run, measures, shown, timed))["verdict"] != Verdict.MET:
+            why = _("no se demuestra si cada fallo empezó con su primera petición fallida, y solo cuentan los vistos")
+            item = downgrade_unproven(item, f"{why}: {advise_confirmation(run)}")
+    elif item["verdict"] == Verdict.NOT_MET:
+        best = judge_reading(begin_at_earliest(run, measures))
+        item["chance"] = best["chance"]
+        if best["verdict"] != Verdict.NOT_MET:
+            why = _("no se sabe en qué momento de «inject» empezó el fallo")
+            item = withhold_verdict(item, f"{drop_refutation(item)}; {why}: {advise_confirmation(run)}")
     comparison = compare_answers(run, measures)
     return weigh_added_answers(item, requirement, comparison) if comparison else item
 
 
 def _judge_served_during_faults(
-    run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption
+    run: Run, measures: Measures, requirement: Requirement, assumption: OutageAssumption, requests: Masking
 ) -> Item:
     """Judge the share served while a fault was active. Failures outside the faults count against it too."""
-    requests = select_requests(run, measures)
     if not requests.during.any():
         return make_result(requirement, Verdict.INCONCLUSIVE, _("ninguna petición coincidió con un fallo inyectado"))
     served = measures.served[requests.counted]
@@ -299,7 +331,7 @@ def _judge_served_during_faults(
     item = explain_judgement(requirement, judgement, reason, assumption)
     item["by_time"] = by_time
     item = weigh_closed_load(item, run.plan, measures, measures.served, assumption, selection=requests.during)
-    doubt = explain_masking_doubt(run, measures, requirement.value)
+    doubt = explain_masking_doubt(run, measures)
     return downgrade_unproven(item, doubt) if doubt else item
 
 

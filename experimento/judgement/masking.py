@@ -1,10 +1,12 @@
 """Select the requests that show whether an injected fault was masked.
 
-A served request earns credit only while the component is broken: from the end of the injection until its recovery.
+A served request earns credit only while the component is broken: from the fault's beginning until its recovery.
 A failed request counts from the start of the first injection on, whenever it fails. Times are microseconds.
 """
 
+from collections.abc import Sequence
 from dataclasses import replace
+from math import inf
 from typing import NamedTuple
 
 import numpy as np
@@ -22,6 +24,7 @@ DEFAULT_HOLD = (
     5_000_000  # the default time for which a fault is held, and for which an instantaneous one counts as active
 )
 NOTHING = "nothing"  # the name of the baseline, which injects no fault
+BEYOND_LIMIT = 2.0  # seconds for which a fault outlasts the limit of `time_without_service`
 INSTANT = 500_000  # a single fault that is undone sooner is instantaneous
 _PAUSE = 2_000_000  # time without a failure that ends an outage
 _SPACINGS = 10  # so does a run of served requests this many times longer than was usual during the fault
@@ -32,9 +35,11 @@ class InjectionTimes(NamedTuple):
     """The times of one injection."""
 
     started: int  # the injection began
-    injected: int  # it returned, so the fault was certainly active
-    undoing: int  # the undo began
+    earliest: int  # the fault began no earlier: then, or when its component was last seen working
+    injected: int  # the fault was certainly active
+    undoing: int  # the undo began; an instantaneous fault counts as active for DEFAULT_HOLD
     undone: int  # it returned
+    real_undo: float  # when the experiment really began to repair it; infinite if it never did
     reported: int = 0  # the monitor reported the recovery; 0 if it did not
 
 
@@ -52,26 +57,34 @@ class Masking(NamedTuple):
 
 def list_active_faults(run: Run) -> list[InjectionTimes]:
     """Return the run's injections in time order."""
-    if run.detection:
+    if record := run.detection:
+        # A fault that ended by itself has that moment in place of its undo, which waited for the hold and the alarm.
         return [
-            InjectionTimes(start.earliest, start.latest, end.earliest, end.latest, end.reported_at or 0)
-            for start, end in run.detection.list_periods()
-        ]
+            InjectionTimes(
+                start.commanded_at, start.earliest, start.latest, end.earliest, end.latest,
+                max(end.earliest, start.latest + record.hold, start.reported_at or 0), end.reported_at or 0,
+            )
+            for start, end in record.list_periods()
+        ]  # fmt: skip
     last = max((record.intended + 1 for record in run.records), default=0)
+    injections = iter(run.injections)
     faults = []
     for index, event in enumerate(run.events):
-        if event.kind is EventKind.INJECTED and event.name != NOTHING:
-            ends = (
-                later.at for later in run.events[index:] if (later.kind, later.name) == (EventKind.UNDONE, event.name)
-            )
-            undone = next(ends, last)
-            injected = event.at
-            undoing = max(undone, event.at + DEFAULT_HOLD)
-            if run.injection is not None:
-                injected = run.injection["injected"]
-                undoing = run.injection["undoing"] or _NEVER
-                undoing = undoing if undoing - injected >= INSTANT else injected + DEFAULT_HOLD
-            faults.append(InjectionTimes(event.at, injected, undoing, max(undone, min(undoing, last))))
+        if event.kind is not EventKind.INJECTED or event.name == NOTHING:
+            continue
+        ends = (later.at for later in run.events[index:] if (later.kind, later.name) == (EventKind.UNDONE, event.name))
+        undone = next(ends, None)
+        earliest = injected = event.at
+        real_undo = undone or inf
+        undoing = max(undone or last, injected + DEFAULT_HOLD)
+        if injection := next(injections, None):
+            earliest = max(earliest, injection.get("last_working", 0))
+            injected = injection["injected"]
+            real_undo = injection["undoing"] or inf
+            undoing = int(min(real_undo, _NEVER)) if real_undo - injected >= INSTANT else injected + DEFAULT_HOLD
+        faults.append(
+            InjectionTimes(event.at, earliest, injected, undoing, max(undone or last, min(undoing, last)), real_undo)
+        )
     return faults
 
 
@@ -80,9 +93,9 @@ def list_fault_spans(run: Run) -> list[tuple[int, int]]:
     return [(fault.started, fault.undone) for fault in list_active_faults(run)]
 
 
-def select_requests(run: Run, measures: Measures) -> Masking:
-    """Sort the requests by their relation to the run's faults."""
-    faults = list_active_faults(run)
+def select_requests(run: Run, measures: Measures, faults: list[InjectionTimes] | None = None) -> Masking:
+    """Sort the requests by their relation to the run's faults, or to another reading of them."""
+    faults = faults or list_active_faults(run)
     failed = ~measures.served
     during = np.zeros(len(failed), bool)
     for fault, recovered in _pair_with_recoveries(faults, measures):
@@ -91,6 +104,32 @@ def select_requests(run: Run, measures: Measures) -> Masking:
     ended = np.where(failed & measures.accepted, measures.intended + round(run.deadline * 1e6), measures.done)
     exposed = during | (ended >= (faults[0].started if faults else _NEVER))
     return Masking(during, exposed & failed & ~during, exposed)
+
+
+def begin_at_earliest(run: Run, measures: Measures) -> list[InjectionTimes]:
+    """Return the best reading of the faults: each began as early as it can have, so more served requests count."""
+    pairs = zip(list_active_faults(run), _list_first_failures(run, measures), strict=True)
+    return [
+        fault._replace(injected=min(fault.earliest, max(fault.started, failure or _NEVER))) for fault, failure in pairs
+    ]
+
+
+def begin_at_latest(run: Run, measures: Measures, shown: Sequence[bool], timed: Sequence[bool]) -> list[InjectionTimes]:
+    """Return the worst reading: a fault that nothing `timed` began with its first failure, and one not `shown`, never.
+
+    A primary drains for 8 s, and then 1 s of requests fail. Its drain must not count as masking.
+    The suite repeats a fault by itself only while no request fails, so any later injection earns nothing either.
+    """
+    faults = []
+    has_failed = False
+    for number, (fault, failure) in enumerate(
+        zip(list_active_faults(run), _list_first_failures(run, measures), strict=True)
+    ):
+        is_credited = shown[number] and not has_failed
+        beginning = fault.injected if timed[number] else max(fault.injected, failure)
+        faults.append(fault._replace(injected=beginning if is_credited else _NEVER))
+        has_failed |= bool(failure and run.injections)
+    return faults
 
 
 def flag_during_faults(run: Run, measures: Measures) -> Flags:
@@ -103,12 +142,17 @@ def flag_during_faults(run: Run, measures: Measures) -> Flags:
 
 def count_noticed_faults(run: Run, measures: Measures) -> int:
     """Count the injections during which some request was not served."""
+    return sum(map(bool, _list_first_failures(run, measures)))
+
+
+def _list_first_failures(run: Run, measures: Measures) -> list[int]:
+    """Return when the first request that failed during each fault was made; 0 if none failed."""
     failed = ~measures.served & ~flag_unjudged(run, measures)
-    noticed = 0
+    times = []
     for fault, recovered in _pair_with_recoveries(list_active_faults(run), measures):
-        is_during = (measures.done >= fault.started) & (measures.intended < recovered)
-        noticed += bool((failed & is_during).any())
-    return noticed
+        failures = measures.intended[failed & (measures.done >= fault.started) & (measures.intended < recovered)]
+        times.append(int(failures[0]) if len(failures) else 0)
+    return times
 
 
 def estimate_masked_share(served: Flags, outage: int = 1) -> Estimate:
@@ -121,7 +165,7 @@ def estimate_masked_share(served: Flags, outage: int = 1) -> Estimate:
     return replace(share, interval=Interval(share.interval.low, exact(share.good, share.total).high))
 
 
-def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> str:
+def explain_masking_doubt(run: Run, measures: Measures) -> str:
     """Return why the run cannot prove masking, however many requests were served; "" if it can."""
     if not (faults := list_active_faults(run)):
         return ""
@@ -133,14 +177,8 @@ def explain_masking_doubt(run: Run, measures: Measures, target: float = 0.0) -> 
             "algún fallo se deshizo a los {time}: una caché o un reintento pudo ocultarlo",
             time=format_duration(shortest_hold),
         )
-    if run.injection is not None:
-        is_cut = measures.intended.max(initial=0) < min(faults[-1].undoing, run.injection["undoing"] or _NEVER)
-        return _("la carga terminó antes que el fallo") if is_cut else ""
-    # The run does not record how long its injection took, so the fault may have begun at the first failure.
-    served = measures.served[select_requests(run, measures).counted]
-    if served.all() or served[served.argmin() :].mean() >= target:
-        return ""
-    return _("no consta cuánto tardó la inyección, y desde la primera petición fallida no se alcanza el objetivo")
+    is_cut = run.injections and measures.intended.max(initial=0) < min(faults[-1].undoing, faults[-1].real_undo)
+    return _("la carga terminó antes que el fallo") if is_cut else ""
 
 
 def _pair_with_recoveries(faults: list[InjectionTimes], measures: Measures) -> list[tuple[InjectionTimes, int]]:

@@ -136,9 +136,9 @@ class MaskedShare(Share):
 
 
 class ServiceGap(TypedDict):
-    """The time from one injection until service was back. Of several outages, it is the longest."""
+    """The longest outage that followed one injection."""
 
-    start: int  # the injection began, or that later outage did
+    start: int  # it began no earlier; the injection, if there was none
     duration: int | None  # 0 if no client noticed; None if service was not seen to return, or `longest` is unmeasured
     is_cut: NotRequired[bool]  # the load ended amid late work; the duration, until that was done, is a lower bound
 

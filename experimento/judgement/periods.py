@@ -27,7 +27,7 @@ def split_by_fault(run: Run, measures: Measures, times: FaultTimes) -> Periods:
 
     A single fault's "during" lasts until its undo, for DEFAULT_HOLD or until its process is back, whichever is longest.
     """
-    if run.detection:
+    if run.is_repeated:
         return _split_by_repetitions(run, measures)
     during_end = max(times["undone"], times["injected"] + DEFAULT_HOLD, times["back"] or 0)
     after = measures.intended >= during_end

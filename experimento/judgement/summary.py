@@ -29,19 +29,20 @@ from experimento.judgement.accounting import (
 )
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.circumstances import describe_events, describe_run
-from experimento.judgement.detection import describe_obstacle, explain_early_end, summarize_detection
-from experimento.judgement.downgrades import downgrade_unproven
+from experimento.judgement.detection import explain_early_end, summarize_detection
+from experimento.judgement.downgrades import downgrade_unproven, drop_refutation, withhold_verdict
 from experimento.judgement.downtime import Outages, find_outages, judge_time
 from experimento.judgement.explanation import explain_renewals
 from experimento.judgement.failure_cause import explain_failure
 from experimento.judgement.fault_signs import (
-    HOW_TO_CONFIRM,
     UNSEEN,
-    drop_unseen_injections,
-    excuse_unseen_misses,
+    advise_confirmation,
+    excuse_doubtful_misses,
     explain_unseen,
+    has_vague_beginning,
     is_unseen,
     list_signs,
+    was_held_longer,
 )
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import judge_requirements
@@ -87,7 +88,7 @@ from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags
-from experimento.stats.metrics import Metric
+from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.outage import count_affected_requests, read_declared_outage
 from experimento.stats.requirements import DEFAULT, Requirement
 from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_together
@@ -131,7 +132,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     """Judge a run and return its summary."""
     measures = measure_run(run)
     signs = list_signs(run, measures)
-    run = excuse_unseen_misses(run, signs)
+    run = excuse_doubtful_misses(run, signs)
     facts = _Facts(run, requirements, measures, account_for_checks(run), signs)
     decision = _decide_verdict(facts)
     if facts.accounting:
@@ -149,13 +150,13 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
 def _decide_verdict(facts: _Facts) -> _Decision:
     """Return "not met" if a requirement is refuted, "met" if all are met without a gap, and else "inconclusive"."""
     results = judge_requirements(facts.run, facts.measures, facts.accounting, facts.requirements)
-    results = _doubt_unseen_injections(facts, results)
+    results = [_weigh_signs(facts, result) for result in results]
     verdict = judge_together([dict(result) for result in results])
     gaps = find_gaps(facts.run, facts.accounting) + _find_early_end(facts)
     if is_unseen(facts.signs):
-        gaps.append(explain_unseen())
+        gaps.append(explain_unseen(facts.run))
     elif not all(facts.signs) and (verdict is not Verdict.MET or gaps):
-        gaps.append(_explain_some_unseen(facts.signs))
+        gaps.append(_explain_some_unseen(facts))
     if verdict is Verdict.MET:
         gaps += _find_stalled_suite(facts)
         if gaps:
@@ -221,32 +222,25 @@ def _find_stalled_suite(facts: _Facts) -> list[str]:
     return []
 
 
-def _doubt_unseen_injections(facts: _Facts, results: list[RequirementResult]) -> list[RequirementResult]:
-    """Meet nothing under a fault that nothing showed. `masked` must also hold without the injections that lack a sign.
-
-    If only one `inject` in twenty breaks anything, the other nineteen would turn 90 % into 99.5 %.
-    """
-    if all(facts.signs):
-        return results
+def _weigh_signs(facts: _Facts, result: RequirementResult) -> RequirementResult:
+    """Meet nothing under a fault that nothing showed, and name the line that would remove a doubt about its start."""
+    run = facts.run
     if is_unseen(facts.signs):
-        return [downgrade_unproven(result, _(UNSEEN)) for result in results]
-    seen_part = drop_unseen_injections(facts.run, facts.signs)
-
-    def check(requirement: Requirement, result: RequirementResult) -> RequirementResult:
-        if not (requirement.of_masking and result["verdict"] == Verdict.MET):
-            return result
-        (on_seen_part,) = judge_requirements(seen_part, facts.measures, facts.accounting, [requirement])
-        if on_seen_part["verdict"] == Verdict.MET:
-            return on_seen_part
-        return downgrade_unproven(result, describe_obstacle({"code": "unseen", "detail": ""}))
-
-    return list(map(check, facts.requirements, results, strict=False))
+        result = downgrade_unproven(result, _(UNSEEN))
+    metric = find_metric(result["subject"])
+    if result["verdict"] == Verdict.NOT_MET and not metric.of_monitor and was_held_longer(run):
+        why = _("el fallo duró más que «lasts», a la espera de que terminara algún [[process]]")
+        return withhold_verdict(result, f"{drop_refutation(result)}; {why}: {advise_confirmation(run)}")
+    is_about_start = metric in (Metric.DETECTION, Metric.MISSES) and result["verdict"] == Verdict.INCONCLUSIVE
+    if is_about_start and all(facts.signs) and has_vague_beginning(run):
+        return {**result, "reason": f"{result['reason']}; {advise_confirmation(run)}"}
+    return result
 
 
-def _explain_some_unseen(signs: Sequence[str]) -> str:
-    unseen = count(list(signs).count(""))
-    what = _("nada mostró {n} de las {total} inyecciones", n=unseen, total=count(len(signs)))
-    return f"{what}: {_(HOW_TO_CONFIRM)}"
+def _explain_some_unseen(facts: _Facts) -> str:
+    unseen = count(list(facts.signs).count(""))
+    what = _("nada mostró {n} de las {total} inyecciones", n=unseen, total=count(len(facts.signs)))
+    return f"{what}: {advise_confirmation(facts.run)}"
 
 
 def _collect_figures(facts: _Facts, decision: _Decision) -> Summary:
@@ -418,7 +412,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
             masked["unavailable"] = answers.shares
         elif not masked["doubt"]:
             masked["doubt"] = answers.doubt
-    if run.detection:
+    if run.is_repeated:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked
 

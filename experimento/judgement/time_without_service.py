@@ -1,15 +1,15 @@
-"""Measure how long clients were without service: from each injection until service is back, whoever repairs it.
+"""Measure how long clients were without service under a fault, whoever repaired it. Times are microseconds.
 
 A client is without service if its request fails, hangs far longer than usual, or gets the suite's `No disponible`. Each
-of these *symptoms* may also occur without a fault, so only a burst of one counts. Service is back with the first good
-request after the last burst, or with the last late answer if that comes later. If service comes back for a while and
-then fails again, those are two outages, and the longer one counts. An outage that begins only with the undo counts
-from there. Times are microseconds.
+of these *symptoms* may also occur without a fault, so only a burst of one counts. An outage begins after the last good
+request before its burst. It ends with the first good request after it, or with the last late answer if that comes
+later. If service comes back for a while and then fails again, those are two outages, and the longer one counts.
 """
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
-from enum import Enum, auto
+from enum import IntEnum, auto
+from functools import partial
 from itertools import pairwise
 from math import inf, log
 from typing import NamedTuple
@@ -41,25 +41,55 @@ _STREAK_FACTOR = 2  # a later burst is certain if it has over this many times th
 _STABLE_TIME = 2_000_000  # of service, after which a further burst is another outage
 
 
+class Confidence(IntEnum):
+    """How sure it is that the fault caused some failures."""
+
+    POSSIBLE = auto()  # they may be usual failures, so they only raise the upper bound
+    LIKELY = auto()  # they count in the reported duration
+    CERTAIN = auto()  # they also raise the lower bound
+
+
+class Stretch(NamedTuple):
+    """Failures that may be an outage, or a part of one."""
+
+    last_seen_up: float  # it began after this: the last good request, or the injection
+    first_seen_down: float  # and by this
+    noticed: float  # when its first request was due
+    last_seen_down: float
+    first_seen_up: float  # infinite if service was not seen to return
+    confidence: Confidence
+
+    @property
+    def duration(self) -> float:
+        return max(1, self.first_seen_up - self.last_seen_up)  # 0 would mean no outage
+
+    @property
+    def least_duration(self) -> float:
+        return max(0, self.last_seen_down - self.first_seen_down)
+
+
 class Outage(NamedTuple):
-    """What the clients saw of one injection. The three durations are infinite if service was not seen to return."""
+    """What the clients saw of one injection. The durations are infinite if service was not seen to return."""
 
     fault: InjectionTimes
-    start: float  # the injection, unless the longest outage began later
-    first_return: float  # when service returned for the first time
-    parts: int  # the outages that followed this injection; the durations are those of the longest
+    start: float  # the earliest start of the longest outage; the injection if there was none
+    first_return: float  # when an outage that went on from before this injection would have ended
     duration: float  # the best estimate
-    shortest: float  # service was certainly down for this long; always finite
     longest: float  # with the failures that may or may not be usual ones
-    silence: float  # the longest time without a good answer, from the return of service until the undo
-    resolution: float  # by how much the time between requests may lengthen a duration
+    shortest: float = 0.0  # service was certainly down for this long; always finite
+    parts: int = 0  # the outages that followed this injection; the durations are those of the longest
+    silence: float = 0.0  # outside them, the longest time without a good answer before the undo
+    resolution: float = 0.0  # by how much the time between requests may lengthen a duration
     backlog_time: float = inf  # if the load ended amid late work: from `start` until that was done
-    first_seen_down: float = inf  # when a client was first certainly without service
+    stretches: Sequence[Stretch] = ()
 
     @property
     def seen_duration(self) -> float:
         """The duration, or its lower bound if only the load's end kept service from being seen to return."""
         return min(self.duration, self.backlog_time)
+
+    def is_noticed_before(self, time: float, confidence: Confidence) -> bool:
+        return any(stretch.noticed < time and stretch.confidence >= confidence for stretch in self.stretches)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -82,47 +112,6 @@ class _Symptom(NamedTuple):
     usual_share: float
     flawless_requests: int = 0  # the number of requests outside the faults; 0 if any of them had the symptom
     usual_streak: int = 0  # its longest streak before the first fault; 0 if that is below `_USUAL_STREAK`
-
-
-class _End(NamedTuple):
-    """The end of a burst."""
-
-    last_seen_down: float  # the last time at which a client was without service
-    first_seen_up: float  # infinite if service was not seen to return
-
-
-class _Confidence(Enum):
-    """How sure it is that the fault caused a burst."""
-
-    POSSIBLE = auto()  # they may be usual failures, so they only raise the upper bound
-    LIKELY = auto()  # they count in the reported duration
-    CERTAIN = auto()  # they also raise the lower bound
-
-
-class _Candidate(NamedTuple):
-    """Failures that may be an outage, or a part of one."""
-
-    start: float  # when the first of their requests was sent
-    noticed: float  # when that request was due
-    end: _End
-    confidence: _Confidence
-    is_burst: bool = True  # otherwise they are scattered, and service went on between them
-
-    @property
-    def does_count(self) -> bool:
-        return self.confidence is not _Confidence.POSSIBLE
-
-
-class _Span(NamedTuple):
-    """The time from the start of an outage until service returned after one of its candidates."""
-
-    candidate: _Candidate
-    start: float
-    end: float
-
-    @property
-    def duration(self) -> float:
-        return self.end - self.start
 
 
 def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutService | None:
@@ -298,72 +287,54 @@ def _find_symptom_bursts(
     return find_bursts(failed, symptom.usual_share, costs)
 
 
-def _iter_candidates(
-    symptom: _Symptom, window: Flags, requests: _Requests, fault: InjectionTimes
-) -> Iterator[_Candidate]:
+def _iter_stretches(symptom: _Symptom, window: Flags, requests: _Requests, fault: InjectionTimes) -> Iterator[Stretch]:
     """Yield each stretch of a symptom that may be an outage.
 
     A service fails 6 times in a row before the fault. Long after the injection, it takes 13 failures to be certain.
     """
     rows = np.flatnonzero(window & (symptom.flags | requests.is_good))
     failed = symptom.flags[rows]
+    is_scattered = failed.copy()
 
-    def describe_burst(burst: Burst, confidence: _Confidence) -> _Candidate:
-        end = _locate_end(rows[burst.first : burst.last + 1], window, requests)
-        if not is_burst_over(burst, failed, symptom.usual_share):
-            end = end._replace(first_seen_up=inf)
-        first = rows[burst.first]
-        return _Candidate(float(requests.sent[first]), float(requests.due[first]), end, confidence)
+    def describe_burst(burst: Burst, confidence: Confidence) -> Stretch:
+        stretch = _locate_stretch(rows[burst.first : burst.last + 1], window, requests, fault, confidence)
+        return stretch if is_burst_over(burst, failed, symptom.usual_share) else stretch._replace(first_seen_up=inf)
 
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS):
         begins_with_fault = requests.sent[rows[burst.first]] < fault.injected + _HANG
         is_longer_than_usual = failed[burst.first : burst.last + 1].sum() > _STREAK_FACTOR * symptom.usual_streak
-        is_unusual = begins_with_fault or is_longer_than_usual
-        yield describe_burst(burst, _Confidence.CERTAIN if is_unusual else _Confidence.POSSIBLE)
+        is_scattered[burst.first : burst.last + 1] = False
+        yield describe_burst(
+            burst, Confidence.CERTAIN if begins_with_fault or is_longer_than_usual else Confidence.POSSIBLE
+        )
     for burst in _find_symptom_bursts(symptom, rows, requests, fault, _ODDS_TO_SUSPECT):
         if requests.sent[rows[burst.first]] <= fault.undone:
-            yield describe_burst(burst, _Confidence.POSSIBLE)
+            yield describe_burst(burst, Confidence.POSSIBLE)
 
     # One failure under the fault is no burst, but the service was never seen to fail otherwise.
     if not symptom.flawless_requests:
         return
-    confidence = _Confidence.LIKELY if symptom.flawless_requests >= _FLAWLESS_SAMPLE else _Confidence.POSSIBLE
-    failures = rows[failed & (requests.sent[rows] <= fault.undone)]
+    confidence = Confidence.LIKELY if symptom.flawless_requests >= _FLAWLESS_SAMPLE else Confidence.POSSIBLE
+    failures = rows[is_scattered & (requests.sent[rows] <= fault.undone)]
     is_before_undo = requests.due[failures] < fault.undoing
     for scattered in (failures[is_before_undo], failures[~is_before_undo]):
         if len(scattered):
-            start, noticed = float(requests.sent[scattered[0]]), float(requests.due[scattered[0]])
-            yield _Candidate(start, noticed, _locate_end(scattered, window, requests), confidence, is_burst=False)
+            yield _locate_stretch(scattered, window, requests, fault, confidence)
 
 
-def _list_outage_starts(fault: InjectionTimes, candidates: Sequence[_Candidate]) -> list[float]:
-    """Return the injection, and the start of each burst that follows an outage or the undo, after stable service.
-
-    A watchdog ends a crash after 1 s, and the undo restarts the service 10 s later. That is no outage of 11 s.
-    Nor is it one if a spare hid the crash altogether.
-    """
-    starts: list[float] = [fault.started]
-    up_since: float = fault.started
-    has_had_outage = False
-    bursts = (candidate for candidate in candidates if candidate.is_burst or candidate.noticed >= fault.undoing)
-    for burst in sorted(bursts, key=lambda burst: burst.start):
-        may_be_apart = has_had_outage or burst.noticed >= fault.undoing
-        if burst.does_count and may_be_apart and burst.start - up_since >= _STABLE_TIME:
-            starts.append(burst.start)
-        has_had_outage |= burst.does_count
-        # The same burst may also be a suspect. Sorting is stable, so that one comes second.
-        up_since = max(up_since, burst.end.first_seen_up)
-    return starts
-
-
-def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _End:
-    """Return the end of a burst of these rows.
+def _locate_stretch(
+    rows: NDArray[np.intp], window: Flags, requests: _Requests, fault: InjectionTimes, confidence: Confidence
+) -> Stretch:
+    """Return the stretch of these rows, of which the first and the last are bad.
 
     A request that is answered late waited until then. One that times out shows only the client's timeout, so it ends
     as soon as a later request is served.
     """
     bad_rows = rows[~requests.is_good[rows]]
-    last_bad = bad_rows[-1]
+    first_bad, last_bad = bad_rows[0], bad_rows[-1]
+    last_seen_up = requests.sent[:first_bad][requests.is_good[:first_bad]].max(initial=fault.started)
+    first_seen_down = min(requests.ended[first_bad], requests.sent[first_bad] + requests.usual_latency)
+
     last_late_answer = requests.ended[rows[requests.is_late[rows]]].max(initial=0)
     later_good = last_bad + np.flatnonzero((window & requests.is_good)[last_bad:])
     # A request that was sent in the last moment of a pause looks good, but it was not served until the pause ended.
@@ -373,7 +344,25 @@ def _locate_end(rows: NDArray[np.intp], window: Flags, requests: _Requests) -> _
         next_served = min(next_served, requests.ended[last_bad])
     first_seen_up = max(next_served, last_late_answer)
     last_seen_down = min(first_seen_up, max(requests.sent[last_bad], requests.ended[bad_rows].max()))
-    return _End(float(last_seen_down), float(first_seen_up))
+    times = (last_seen_up, max(last_seen_up, first_seen_down), requests.due[first_bad], last_seen_down, first_seen_up)
+    return Stretch._make((*map(float, times), confidence))
+
+
+def _join_stretches(stretches: Sequence[Stretch], confidence: Confidence, next_return: float) -> list[Stretch]:
+    """Return the outages that the stretches of at least this confidence form, in time order.
+
+    A watchdog ends a crash after 1 s, and the undo restarts the service 10 s later. Those are two outages.
+    Only the requests of the next injection can show the end of one that is not over: that is `next_return`.
+    """
+    outages: list[Stretch] = []
+    for stretch in sorted(stretch for stretch in stretches if stretch.confidence >= confidence):
+        if outages and stretch.first_seen_down - outages[-1].first_seen_up < _STABLE_TIME:
+            last_seen_down = max(outages[-1].last_seen_down, stretch.last_seen_down)
+            first_seen_up = max(outages[-1].first_seen_up, stretch.first_seen_up)
+            outages[-1] = outages[-1]._replace(last_seen_down=last_seen_down, first_seen_up=first_seen_up)
+        else:
+            outages.append(stretch)
+    return [outage._replace(first_seen_up=next_return) if outage.first_seen_up == inf else outage for outage in outages]
 
 
 def _measure_outage(
@@ -382,44 +371,30 @@ def _measure_outage(
     """Return one injection's outage. `next_return` is the next injection's `first_return`; infinite for the last."""
     sent = requests.sent[window]
     if not len(sent):
-        return Outage(
-            fault, fault.started, inf, parts=1, duration=inf, shortest=0.0, longest=inf, silence=0.0, resolution=0.0
-        )
-    candidates = [candidate for symptom in symptoms for candidate in _iter_candidates(symptom, window, requests, fault)]
-    starts = _list_outage_starts(fault, candidates)
-    spans = [_locate_span(candidate, starts, next_return) for candidate in candidates]
-    counted = [span for span in spans if span.candidate.does_count]
-    certain = [span for span in spans if span.candidate.confidence is _Confidence.CERTAIN]
+        return Outage(fault, fault.started, first_return=inf, duration=inf, longest=inf)
+    stretches = [stretch for symptom in symptoms for stretch in _iter_stretches(symptom, window, requests, fault)]
+    possible, counted, certain = (_join_stretches(stretches, confidence, next_return) for confidence in Confidence)
 
-    worst = max(counted, key=lambda span: span.duration, default=None)
-    last_return = max((span.end for span in counted), default=fault.started)
-    seen_ends = [span.candidate.end for span in counted if span.candidate.end.first_seen_up < inf]
-    start = worst.start if worst else fault.started
-    ends_in_backlog = worst and worst.end == inf and requests.is_late[window & ~requests.is_good][-1]
+    worst = max(counted, key=lambda outage: outage.duration, default=None)
+    start = worst.last_seen_up if worst else fault.started
+    goes_on = counted and counted[0].first_seen_down - fault.started < _STABLE_TIME
+    ends_in_backlog = worst and worst.duration == inf and requests.is_late[window & ~requests.is_good][-1]
+    margins = [outage.duration - outage.least_duration for outage in counted if outage.first_seen_up < next_return]
+    service_starts = [fault.started, *(outage.first_seen_up for outage in counted)]
+    service_ends = [*(outage.last_seen_up for outage in counted), min(fault.undoing, float(sent[-1]))]
     return Outage(
         fault,
         start=start,
-        first_return=max((span.end for span in counted if span.start == fault.started), default=fault.started),
-        parts=len({span.start for span in counted}) or 1,
+        first_return=counted[0].first_seen_up if goes_on else fault.started,
         duration=worst.duration if worst else 0.0,
-        shortest=max([0.0, *(span.candidate.end.last_seen_down - span.start for span in certain)]),
-        longest=max((span.duration for span in spans), default=0.0),
-        silence=_measure_silence(requests, last_return, min(fault.undoing, float(sent[-1]))),
-        resolution=max([_measure_spacing(sent), *(end.first_seen_up - end.last_seen_down for end in seen_ends)]),
+        longest=max((outage.duration for outage in possible), default=0.0),
+        shortest=max((outage.least_duration for outage in certain), default=0.0),
+        parts=len(counted),
+        silence=max(map(partial(_measure_silence, requests), service_starts, service_ends, strict=True)),
+        resolution=max([_measure_spacing(sent), *margins]),
         backlog_time=float(requests.ended[window & requests.is_late].max()) - start if ends_in_backlog else inf,
-        first_seen_down=min((span.candidate.noticed for span in certain), default=inf),
+        stretches=stretches,
     )
-
-
-def _locate_span(candidate: _Candidate, starts: Sequence[float], next_return: float) -> _Span:
-    """Return a candidate's span. `starts` are those of the injection's outages, and the first is the injection.
-
-    A cache hides a fault for 6 s, and then requests fail for 4 s. The span begins at the injection, and lasts 10 s.
-    """
-    start = max((start for start in starts if start <= candidate.end.last_seen_down), default=starts[0])
-    if candidate.end.first_seen_up == inf:  # only the requests of the next injection can show that it was over
-        return _Span(candidate, start, next_return)
-    return _Span(candidate, start, max(start + 1, candidate.end.first_seen_up))  # a duration of 0 would mean no outage
 
 
 def _measure_spacing(sent: Floats) -> float:
@@ -432,12 +407,12 @@ def _measure_spacing(sent: Floats) -> float:
 
 
 def _measure_silence(requests: _Requests, start: float, end: float) -> float:
-    """Return the longest time without a good answer that begins between two moments.
+    """Return the longest time without a good answer between two moments.
 
     With one request every 3 s, an outage of 2 s could pass unseen.
     """
-    if start == inf:
+    if start > end:
         return 0.0
     answers = np.sort(requests.ended[requests.is_good] - requests.usual_latency)
-    first, last = np.searchsorted(answers, (start, max(start, end)))
-    return float(np.diff(answers[first : last + 1], prepend=start).max(initial=0))
+    first, last = np.searchsorted(answers, (start, end))
+    return float(np.diff(answers[first:last], prepend=start, append=end).max(initial=0))

@@ -1,10 +1,10 @@
-"""Judge a requirement such as `time_without_service<2s`, which limits the longest outage after an injection.
+"""Judge a requirement such as `time_without_service<2s`, which limits the longest outage under a fault.
 
 A pass needs evidence that the system itself was back in time. An outage that the experiment's undo ended shows none.
 """
 
 from collections.abc import Sequence
-from math import inf
+from math import ceil, inf
 
 import numpy as np
 
@@ -12,11 +12,11 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.messages import Role
 from experimento.judgement.added_answers import explain_unknown_answers
-from experimento.judgement.masking import DEFAULT_HOLD, INSTANT
+from experimento.judgement.masking import BEYOND_LIMIT, DEFAULT_HOLD, INSTANT, InjectionTimes
 from experimento.judgement.measures import Measures, count_unknown_outcomes
 from experimento.judgement.models import RequirementResult
 from experimento.judgement.requirements import COMPLIES, make_result
-from experimento.judgement.time_without_service import Outage, measure_outages
+from experimento.judgement.time_without_service import Confidence, Outage, measure_outages
 from experimento.judgement.witness_times import describe_resolution, explain_coarse_times, is_work_untimed
 from experimento.judgement.wording import UNTIMED_WORK, WORK_DONE_AFTER_LOAD
 from experimento.runs.events import EventKind
@@ -92,19 +92,11 @@ def _describe_longest(longest: float, outages: Sequence[Outage]) -> str:
     time = format_duration(longest)
     if any(outage.duration == inf for outage in outages):
         return _(WORK_DONE_AFTER_LOAD, time=time)
-    injections = len(outages)
-    if any(outage.parts > 1 or outage.start > outage.fault.started for outage in outages):
-        return _describe_parts(sum(outage.parts for outage in outages if outage.duration), time)
-    if injections == 1:
-        return _("el servicio volvió {time} después de la inyección", time=time)
-    return _("en la peor de {n} inyecciones, el servicio volvió {time} después", n=count(injections), time=time)
-
-
-def _describe_parts(parts: int, longest: str) -> str:
-    """Describe outages of which some began later than their injection."""
-    if parts == 1:
-        return _("el único corte llegó después de deshacer el fallo, y duró {time}", time=longest)
-    return _("hubo {n} cortes, y el más largo duró {time}", n=count(parts), time=longest)
+    if (parts := sum(outage.parts for outage in outages)) > 1:
+        return _("hubo {n} cortes, y el más largo duró {time}", n=count(parts), time=time)
+    if any(outage.is_noticed_before(outage.fault.undoing, Confidence.LIKELY) for outage in outages):
+        return _("los clientes estuvieron {time} sin servicio", time=time)
+    return _("el único corte llegó después de deshacer el fallo, y duró {time}", time=time)
 
 
 def _explain_held_process(run: Run) -> str:
@@ -120,8 +112,7 @@ def _explain_held_process(run: Run) -> str:
 def _explain_missing_evidence(run: Run, outages: Sequence[Outage], unknown: int) -> str:
     """Return why the run did not see all of its faults; "" if it did."""
     last_fault = outages[-1].fault
-    is_never_undone = run.injection is not None and run.injection["undoing"] is None
-    if is_never_undone or max(record.done or record.intended for record in run.records) < last_fault.undoing:
+    if max(record.done or record.intended for record in run.records) < last_fault.undoing:
         return _("la carga terminó antes que el fallo")
     first_injection = outages[0].fault.started
     unknown += sum(
@@ -134,16 +125,20 @@ def _explain_missing_evidence(run: Run, outages: Sequence[Outage], unknown: int)
 
 def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence[Outage]) -> str:
     """Return why outages that may be within the limit do not prove it; "" if they do."""
-    for outage, undo_time in zip(outages, _list_undo_times(run, outages), strict=True):
-        hold = undo_time - outage.fault.started
+    for outage in outages:
+        began = outage.fault.injected
+        undo_time = _find_undo_time(run, outage.fault)
+        cut = [stretch for stretch in outage.stretches if stretch.noticed < undo_time < stretch.first_seen_up]
         # A cache may hide a brief fault altogether, so one that nobody noticed must have lasted too.
-        is_noticed = outage.first_return > outage.fault.started
-        has_outlasted_outage = hold > outage.duration if is_noticed else hold >= DEFAULT_HOLD
-        if _is_within(requirement, hold) and not has_outlasted_outage:
+        hold = undo_time - outage.fault.earliest
+        is_brief = _is_within(requirement, hold) and hold < DEFAULT_HOLD
+        if cut or (is_brief and not outage.is_noticed_before(undo_time, Confidence.LIKELY)):
+            start = max([began, *(stretch.first_seen_down for stretch in cut)])
             return _(
                 "el experimento deshizo el fallo a los {time}, así que no se probó que el sistema vuelva por sí solo; "
-                "el fallo debe durar más que el límite («lasts»)",
-                time=format_duration(hold),
+                'el fallo debe durar más: lasts = "{seconds}s"',
+                time=format_duration(undo_time - began),
+                seconds=ceil((start - began + requirement.value) / 1e6 + BEYOND_LIMIT),
             )
     if any(outage.duration == inf for outage in outages):
         return _("la carga terminó demasiado pronto; aumente --duration")
@@ -157,25 +152,12 @@ def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence
     return ""
 
 
-def _list_undo_times(run: Run, outages: Sequence[Outage]) -> list[float]:
-    """Return when the experiment began to repair each fault; infinity if it had nothing to repair."""
-    if run.detection:
-        # A fault that ended by itself has that moment in place of its undo, which waited for the hold and the alarm.
-        return [
-            max(outage.fault.undoing, outage.fault.injected + run.detection.hold, start.reported_at or 0)
-            for outage, start in zip(outages, run.detection.failures.members, strict=True)
-        ]
-    return [_find_single_undo(run, outage) for outage in outages]
-
-
-def _find_single_undo(run: Run, outage: Outage) -> float:
-    """`InjectionTimes` prolongs an instantaneous fault, so this reads the time of its real undo."""
-    fault = outage.fault
+def _find_undo_time(run: Run, fault: InjectionTimes) -> float:
+    """Return when the experiment began to repair a fault; infinity if it had nothing to repair, as after a kill."""
+    if run.detection or fault.real_undo - fault.injected >= INSTANT:
+        return fault.real_undo
     events = [event for event in run.events if event.at >= fault.started]
     name = next(event.name for event in events if event.kind is EventKind.INJECTED)
-    undone = next((event.at for event in events if (event.kind, event.name) == (EventKind.UNDONE, name)), inf)
-    undoing = (run.injection["undoing"] or inf) if run.injection else undone
     was_started_by_undo = any((event.kind, event.detail) == (EventKind.STARTED, name) for event in events)
     may_lack_undo = "experiment" not in run.plan or name.endswith(_FAULTS_WITHOUT_UNDO)
-    is_instantaneous = undoing - fault.injected < INSTANT
-    return inf if is_instantaneous and may_lack_undo and not was_started_by_undo else undoing
+    return inf if may_lack_undo and not was_started_by_undo else fault.real_undo

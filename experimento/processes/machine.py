@@ -150,18 +150,26 @@ def list_listeners() -> dict[int, set[int]]:
     return listeners
 
 
-def list_used_ports() -> set[int]:
-    """Return the ports at both ends of the TCP connections that are open, or that closed in about the last minute."""
-    connections = [connection for _pid, connection in _list_sockets() if connection.raddr]
-    return {address.port for connection in connections for address in (connection.laddr, connection.raddr)}
+def find_servers(main: psutil.Process) -> tuple[list[psutil.Process], set[int]]:
+    """Return those of a process and its descendants that serve a port, and their ports. Raises psutil.Error.
+
+    A master or a reloader that has handed its port to its children serves nobody.
+    """
+    family = {process.pid: process for process in (main, *main.children(recursive=True))}
+    owners = {port: pids & family.keys() for port, pids in list_listeners().items() if pids & family.keys()}
+    listening = [family[pid] for pid in set[int]().union(*owners.values())]
+    masters = {process.ppid() for process in listening}
+    return [process for process in listening if process.pid not in masters], set(owners)
 
 
-def list_serving_processes(process: psutil.Process, port: int) -> list[psutil.Process]:
-    """Return the workers to which a process has handed its port, or else itself. A reloader serves nobody."""
-    with suppress(*DENIED):
-        workers = [child for child in process.children() if _has_listener(child, port)]
-        return [server for worker in workers for server in list_serving_processes(worker, port)] or [process]
-    return []
+def read_status(process: psutil.Process) -> str:
+    """Return a process's status. One whose PID has been reused is dead, and one that cannot be read is running."""
+    try:
+        return str(process.status()) if process.is_running() else psutil.STATUS_DEAD
+    except psutil.NoSuchProcess:
+        return psutil.STATUS_DEAD
+    except DENIED:
+        return psutil.STATUS_RUNNING
 
 
 def _find_owners(matches: Callable[[object], bool]) -> set[int]:

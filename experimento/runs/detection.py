@@ -1,6 +1,6 @@
 """`detection.json`: the repetitions of a fault, and the monitor's reports as an observer saw them.
 
-A fault that is injected once has `injection.json` instead. `signs.json` has what this machine showed of a user's
+A fault that no monitor times has `injection.json` instead. `signs.json` has what this machine showed of a user's
 `inject`. `incidents.json` has the incidents that the suite's monitor recorded during the run.
 
 Timestamps and durations are microseconds on the observer's clock, so the monitor's own clock does not matter.
@@ -31,6 +31,7 @@ ObstacleCode = Literal[
     "unrecovered",  # requests still failed at the end of the fault's recovery limit
     "load_ended",
     "unseen",  # nothing showed that the user's `inject` broke anything
+    "late_start",  # a port closed well after the user's `inject`, so the fault may have begun that late
     "gap",  # the alarm or the fault may be among lines that were not read; the detail says why
     # Only for the faults that a system makes itself:
     "no_fault",  # no line matched `line`; the detail is the last one
@@ -63,8 +64,10 @@ class Sighting(TypedDict):
     after: Integer
     at: Integer | None  # None unless the outcome is "seen"
     obstacle: Obstacle | None  # None unless the outcome is "unobserved"
-    late: NotRequired[Integer]  # the alarm of a miss came then: after the undo, or after the timeout of an own fault
-    outlived: NotRequired[bool]  # of a miss: a watched process ended only after the timeout, so the fault may have too
+    last_working: NotRequired[Integer]  # the component was seen working then, so the fault began later
+    late: NotRequired[Integer]  # the alarm of a miss came then, after the timeout
+    may_be_later: NotRequired[bool]  # set when it is judged: the fault may have begun long after `end`, or never
+    outlived: NotRequired[bool]  # in older runs, of a miss: a process ended only after the timeout
 
 
 class Repetition(TypedDict):
@@ -123,22 +126,45 @@ class Observations(TypedDict):
 
 
 class Injection(TypedDict):
-    """The content of `injection.json`. The run's events have the start of the injection and the end of the undo."""
+    """One injection of a fault. The run's events have its start, and the end of its undo."""
 
-    injected: Integer  # the injection returned, or its process ended if that came later
+    injected: Integer  # the injection returned, or its component was first seen broken
+    last_working: NotRequired[Integer]  # as in `Sighting`; 0 or absent if that was not seen
     undoing: Integer | None  # the undo began; None if it has not
+
+
+class _InjectionFile(Injection):
+    """The content of `injection.json`: the latest injection."""
+
+    earlier: NotRequired[list[Injection]]
+
+
+def write_injections(run: Path, injections: Sequence[Injection]) -> None:
+    """Write at least one injection to a run folder. Raises OSError."""
+    *earlier, latest = injections
+    records.write_document(run / INJECTION, {**latest, "earlier": earlier})
+
+
+def read_injections(run: Path) -> list[Injection]:
+    """Return a run's injections in time order; none if a monitor timed them. Raises UnreadableRun."""
+    document = records.read_model(run / INJECTION, _InjectionFile)
+    return [] if document is None else [*document.pop("earlier", ()), document]
 
 
 SignCode = Literal[
     "ended",  # a process ended; the detail names it
     "stopped",  # or was suspended
-    "port",  # a port lost its processes, and had others after the undo; the detail is its number
-    "alarm",  # the monitor reported a fault that was injected once
+    "port",  # or closed its port; the detail is its number
+    "alarm",  # the monitor reported a fault that it does not time
+    # These show no fault:
+    "closed",  # some port of this machine closed with `inject`; the detail is its number
+    "closed_late",  # or between the return of `inject` and the undo
+    "held_longer",  # the fault was kept beyond `lasts`, in a vain wait for a `[[process]]` to end
 ]
 
 
 class Sign(TypedDict):
-    """Something that happened at a user's `inject`, and so shows that it broke a component."""
+    """Something that happened at a user's `inject`."""
 
     injection: Integer  # its number in the run, from 0
     code: SignCode

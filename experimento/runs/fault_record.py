@@ -40,6 +40,8 @@ class Transition:
     obstacle: Obstacle | None = None  # why it was UNOBSERVED
     late_at: int | None = None  # the report of a MISSED one came then
     is_outlived: bool = False  # a watched process ended only after the monitor's time was up
+    may_be_later: bool = False  # than `latest`, so a slow report refutes nothing
+    commanded_at: int = 0  # its command started, which may have been well before `earliest`
 
     @property
     def delay(self) -> int | None:
@@ -222,7 +224,7 @@ def _build_fault(repetition: Repetition, *, has_end: bool) -> ObservedFault:
 
 def _build_transition(sighting: Sighting) -> Transition:
     return Transition(
-        earliest=sighting["start"],
+        earliest=sighting.get("last_working", sighting["start"]),
         latest=sighting["end"],
         outcome=ReportOutcome(sighting["outcome"]),
         silent_until=sighting["after"],
@@ -230,4 +232,6 @@ def _build_transition(sighting: Sighting) -> Transition:
         obstacle=sighting["obstacle"],
         late_at=sighting.get("late"),
         is_outlived=sighting.get("outlived", False),
+        may_be_later=sighting.get("may_be_later", False),
+        commanded_at=sighting["start"],
     )

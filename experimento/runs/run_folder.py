@@ -40,7 +40,7 @@ class Run:
     events: Sequence[Event] = ()  # in time order
     observations: Observations | None = None  # None: no fault was repeated
     incidents: Sequence[MonitorIncident] | None = None  # None: the suite's monitor did not report them
-    injection: Injection | None = None  # None: no single fault was injected, or the run is too old to record it
+    injections: Sequence[Injection] = ()  # none if a monitor timed them, or if the run is too old to record them
     fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
     ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
     signs: Sequence[Sign] | None = None  # None: none were looked for
@@ -53,6 +53,11 @@ class Run:
     def deadline(self) -> float:
         """Seconds from the intended time within which an answer counts as service."""
         return float(self.plan.get("deadline", DEADLINE))
+
+    @property
+    def is_repeated(self) -> bool:
+        """Whether a monitor timed its fault, or it was injected several times for another reason."""
+        return self.detection is not None or len(self.injections) > 1
 
     @property
     def hops(self) -> tuple[str, ...]:
@@ -128,11 +133,11 @@ def read_run(path: Path) -> Run:
         observations = mask_stored_output(observations)
         reconciliation = mask_stored_output(reconciliation)
     observed = events.read_events(folder), observations, detection.read_incidents(folder)
-    injection = records.read_model(folder / detection.INJECTION, Injection)
+    injections = detection.read_injections(folder)
     fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
     ends = trails.read_end_bounds(folder) if run_trails and plan.get("timed_by_witness") else {}
     signs = detection.read_signs(folder)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injection, fault_times, ends, signs)
+    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injections, fault_times, ends, signs)
 
 
 def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

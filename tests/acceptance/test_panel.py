@@ -758,7 +758,7 @@ def test_a_report_draws_its_charts_under_its_own_policy(visit: Visit, tmp_path: 
 
 def test_a_report_draws_latencies_that_no_line_joins(visit: Visit, tmp_path: Path) -> None:
     run = simulate_load(Service(), rate=2, seconds=6)  # before the fault, so that the chart has no other colour
-    summary = summarize(replace(run, events=[], injection=None), [parse_requirement("service>=50%")])
+    summary = summarize(replace(run, events=[], injections=[]), [parse_requirement("service>=50%")])
     (tmp_path / "report.html").write_text(render(summary, "html"), "utf-8")
     page = visit.open((tmp_path / "report.html").as_uri(), wait_for="#latency canvas")
     count_orange = """canvas => canvas.getContext("2d").getImageData(0, 0, canvas.width, canvas.height).data

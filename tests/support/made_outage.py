@@ -59,4 +59,4 @@ def simulate_load(
     ]
     plan = {"experiment": "shop", "model": "closed" if users else "open"}
     injection = {"injected": at(INJECTION + 0.01), "undoing": at(INJECTION + hold)}
-    return Run("crash", records, plan=plan, events=events, injection=injection)
+    return Run("crash", records, plan=plan, events=events, injections=[injection])

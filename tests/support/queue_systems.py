@@ -117,7 +117,7 @@ def simulate_run(system: QueueSystem, seconds: float = 32.0) -> Simulation:
         {"accepted": len(ends), "available": len(ends)},
         plan,
         [Event(EventKind.INJECTED, "dead", at(INJECTION)), Event(EventKind.UNDONE, "dead", undo + 20_000)],
-        injection={"injected": at(INJECTION + 0.01), "undoing": undo},
+        injections=[{"injected": at(INJECTION + 0.01), "undoing": undo}],
         ends={job: sightings.bound_end(job, at(now)) for job in ends},
     )
     return Simulation(run, {job: at(end) for job, end in ends.items()}, questions)

@@ -7,6 +7,7 @@ from experimento.faults.detect.repetition import Controls, Repeater
 from experimento.faults.observers import MonitorReport, ReportedState
 from experimento.faults.observers.log import StatePatterns
 from experimento.faults.observers.observer import StateObserver
+from experimento.faults.plan import Span
 from tests.support.made_run import START
 
 SECOND = 1_000_000
@@ -90,7 +91,7 @@ class SimulatedMonitor:
 
     def _action(self, lasts):
         future, end = Future(), self.now + lasts
-        future.set_result((self.now, end))
+        future.set_result(Span(self.now, end))
         future.done = lambda: self.now >= end
         return future
 

@@ -18,11 +18,11 @@ from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_requirements
-from experimento.faults.catalogue import DEFAULT_DURATION, Fault
+from experimento.faults.catalogue import DEFAULT_DURATION, LONGEST_HOLD, Fault
 from experimento.faults.detect.detection import choose_timing
 from experimento.faults.plan import FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
-from experimento.judgement.masking import NOTHING
+from experimento.judgement.masking import BEYOND_LIMIT, NOTHING
 from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
@@ -41,10 +41,6 @@ SHORTEST = 10
 LONGEST = 3_600
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
-_AFTER = 10.0  # least seconds of load after a fault is undone
-_COMMANDS = 1.5  # seconds that `inject` and `undo` take from the time in which the recovery is watched
-_LONGEST_HOLD = 600  # seconds for which a fault is held to prove a requirement, unless its file says otherwise
-_BEYOND_LIMIT = 2.0  # seconds for which a fault outlasts the limit of `time_without_service`
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
 _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite knows a target's interval
 # The limits of `load`.
@@ -58,6 +54,10 @@ _TOO_FEW_MASKED = N_(
     "Aviso: durante el fallo se enviarán unas {n} peticiones, y demostrar «masked» pide unas {needed}; refutarlo, "
     "menos. "
     "Aumente «lasts» en el archivo o --rate, o use --repeat con un [monitor]."
+)
+_REPEATED_TO_MASK = N_(
+    "Demostrar «masked» pide unas {needed} peticiones durante el fallo, que solo tendría unas {n}. Se repetirá "
+    "mientras ninguna falle, hasta diez minutos."
 )
 
 
@@ -82,7 +82,6 @@ def plan_load(
         return _plan_without_load(ctx, faults, required, repeat)
     values["pause"] = _choose_pause(values["pause"], system, stock=stock)
     interval = max(values["pause"], _ANSWER)
-    length = "duration" if arrival_option else "requests"
     seconds = _choose_seconds(ctx, arrival_option) or _choose_watch_seconds(ctx, faults)
 
     def build_model(time: float) -> ClosedModel | OpenModel:
@@ -96,15 +95,20 @@ def plan_load(
     load_requirements = [
         requirement for requirement in required or get_default_requirements() if requirement not in masked
     ]
-    is_computed = seconds is None and values[length] is None and arrival_option in ("", "rate")
+    is_computed = not (seconds or values["duration" if arrival_option else "requests"]) and arrival_option in (
+        "",
+        "rate",
+    )
     sample = build_model(LONGEST)
     to_mask = (
         count_requests_to_prove(masked, sample, values["outage"], _SPARE) if masked and (repeat or is_computed) else 0
     )
     faults = [_set_hold_time(fault, required, system, repeat, 1.1 * to_mask / get_rate(sample)) for fault in faults]
+    if masked and is_computed and values["duration"] is None and (repeat is None or repeat.stops_early):
+        faults = [replace(fault, repeats_to_mask=_has_own_length(fault, system)) for fault in faults]
     windows = [parse_window(text) for text in values["maintenance"]]
     baseline = _size_baseline(masked, system, get_rate(sample))
-    after_injection = max(fault.lasts + max(_AFTER, fault.recovers + _COMMANDS) for fault in faults)
+    after_injection = max(fault.lasts + fault.watch_time for fault in faults)
     if is_computed:
         needed = count_requests_to_prove(load_requirements, sample, values["outage"], _SPARE)
         seconds_needed = needed / get_rate(sample) + _count_excluded_seconds(faults, windows)
@@ -114,30 +118,30 @@ def plan_load(
     model = load_options.build_load_model(arrival_option, values) if seconds is None else build_model(seconds)
     if seconds is None:
         seconds = model.duration if isinstance(model, OpenModel) else model.requests * interval
-    if repeat:
-        extra = baseline + seconds + max(fault.lasts + fault.recovers for fault in faults) * repeat.times
-        model = _extend_until_stopped(model, repeat, extra, system)
-    else:  # the user may have fixed a length that leaves less room
+    if not repeat:  # the user may have fixed a length that leaves less room
         baseline = max(0.0, min(baseline, seconds - after_injection))
+    # A command's fault may begin late, and only the run shows how long any fault has to be held.
+    is_open_ended = is_computed and not repeat and any(fault.action == "command" or fault.outlasts for fault in faults)
+    planned = model.planned
+    if repeat or is_open_ended:
+        model = _extend_until_stopped(model, baseline + 2 * seconds + _bound_repetitions(repeat, faults, system))
     options = (
         *_iter_model_options(model),
         *_iter_connection_options(ctx, model, system),
         *_iter_judge_options(ctx, values, is_suite=system is None),
     )
-    pace = model.rate if isinstance(model, OpenModel) else None
     load = FaultLoad(
-        values["threads"], values["pause"], seconds, options, pace, repeat, baseline, values.get("recovers"),
+        values["threads"], values["pause"], seconds, options, model.rate if isinstance(model, OpenModel) else None,
+        repeat, baseline,
+        least_requests=planned if is_open_ended else 0,
         monitor_entries=() if system else _list_monitor_entries(values.get("described")),
         hypothesis=values["described"].describe_hypothesis() if values.get("described") else {},
     )  # fmt: skip
     if not repeat:
-        counted = _estimate_counted(model.planned, seconds, [*windows, *_list_excused_windows(faults, load)])
+        counted = _estimate_counted(planned, seconds, [*windows, *_list_excused_windows(faults, load)])
         _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
     if masked:
-        active = min(fault.lasts or DEFAULT_DURATION for fault in faults) * (repeat.times if repeat else 1)
-        _warn_if_too_few(
-            round(active * get_rate(model)), count_requests_to_prove(masked, model, values["outage"]), _TOO_FEW_MASKED
-        )
+        _warn_about_masking(faults, repeat, get_rate(model), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
 
 
@@ -171,7 +175,6 @@ def _plan_without_load(
     load = FaultLoad(
         seconds=_choose_watch_seconds(ctx, faults) or ctx.params["duration"] or 0.0,
         repeat=repeat,
-        recovers=ctx.params.get("recovers"),
         unloaded_requirements=tuple(requirement.text for requirement in required),
     )
     return [_set_hold_time(fault, required, None, repeat, 0) for fault in faults], load
@@ -203,7 +206,7 @@ def _size_baseline(masked: Sequence[Requirement], system: System | None, rate: f
     """Return the seconds in which `masked` learns the suite's usual answers. Another system has no such answers."""
     if not masked or system is not None:
         return 0.0
-    return min(_LONGEST_HOLD, round(PLANNED_BASELINE / rate, 1))
+    return min(LONGEST_HOLD, round(PLANNED_BASELINE / rate, 1))
 
 
 def _count_excluded_seconds(faults: Sequence[Fault], windows: Sequence[tuple[float, float]]) -> float:
@@ -228,6 +231,12 @@ def _warn_if_too_few(requests: int, needed: int, warning: str = _TOO_FEW) -> Non
         echo(_(warning, n=count(requests), needed=count(needed)), err=True)
 
 
+def _warn_about_masking(faults: Sequence[Fault], repeat: RepeatPlan | None, rate: float, needed: int) -> None:
+    briefest = min(faults, key=lambda fault: fault.lasts or DEFAULT_DURATION)
+    seconds = (briefest.lasts or DEFAULT_DURATION) * (repeat.times if repeat else 1)
+    _warn_if_too_few(round(seconds * rate), needed, _REPEATED_TO_MASK if briefest.repeats_to_mask else _TOO_FEW_MASKED)
+
+
 def _set_hold_time(
     fault: Fault, required: Sequence[Requirement], system: System | None, repeat: RepeatPlan | None, to_mask: float
 ) -> Fault:
@@ -248,18 +257,22 @@ def _set_hold_time(
     is_judged = any(requirement.needs_fault for requirement in required)
     # An undo within the limit of `time_without_service` would do the system's work.
     outage_limits = [requirement.value / 1e6 for requirement in required if requirement.of_outage]
-    to_outlast = ceil(max(outage_limits) + _BEYOND_LIMIT) if outage_limits else 0
+    to_outlast = ceil(max(outage_limits) + BEYOND_LIMIT) if outage_limits else 0
     is_too_brief = 0 < fault.lasts < to_outlast
     if not (repeat or is_too_brief or (is_judged and (stays_down or fault.action == "command"))):
         return fault
     lasts = fault.lasts or DEFAULT_DURATION
-    explicit_names = [
-        table.name for table in (system.tables.fault if system else ()) if "lasts" in table.model_fields_set
-    ]
-    if (fault.lasts or stays_down) and fault.name not in explicit_names:
-        lasts = min(_LONGEST_HOLD, max(lasts, to_outlast, ceil(to_mask / (repeat.times if repeat else 1))))
+    if (fault.lasts or stays_down) and not _has_own_length(fault, system):
+        lasts = min(LONGEST_HOLD, max(lasts, to_outlast, ceil(to_mask / (repeat.times if repeat else 1))))
+        fault = replace(fault, outlasts=to_outlast if system else 0)  # the suite has no cache that delays an outage
     title = _("{title}; se mantiene al menos {time}", title=fault.title, time=format_duration(lasts * 1e6))
     return replace(fault, lasts=lasts, title=title)
+
+
+def _has_own_length(fault: Fault, system: System | None) -> bool:
+    """Return whether a fault is a `[[fault]]` that states its `lasts`."""
+    tables = system.tables.fault if system else ()
+    return any(table.name == fault.name and "lasts" in table.model_fields_set for table in tables)
 
 
 def _select_repeatable(faults: Sequence[Fault], arrival_option: str, *, stock: bool) -> list[Fault]:
@@ -271,16 +284,21 @@ def _select_repeatable(faults: Sequence[Fault], arrival_option: str, *, stock: b
     return repeatable
 
 
-def _extend_until_stopped(
-    model: ClosedModel | OpenModel, repeat: RepeatPlan, extra: float, system: System | None
-) -> ClosedModel | OpenModel:
-    """Return a load that outlasts the repetitions and `extra` seconds. The experiment stops it when they are over."""
+def _extend_until_stopped(model: ClosedModel | OpenModel, seconds: float) -> ClosedModel | OpenModel:
+    """Return a load that outlasts `seconds` and whatever the run adds. The experiment stops it when it is over."""
     if isinstance(model, ClosedModel):
         return replace(model, requests=_MOST_REQUESTS)
+    return replace(model, duration=min(_MOST_SECONDS, ceil(seconds + 2 * LONGEST_HOLD)))
+
+
+def _bound_repetitions(repeat: RepeatPlan | None, faults: Sequence[Fault], system: System | None) -> float:
+    """Return the most seconds that a fault's planned injections, and the waits for its monitor, can take."""
+    longest_fault = max(fault.lasts + fault.outlasts + 2 * fault.recovers for fault in faults)
+    if repeat is None:
+        return longest_fault
     has_target = bool(system and system.tables.monitor and system.tables.monitor.target)
     times = choose_timing(repeat, _LONG_INTERVAL if has_target else None)
-    longest = repeat.times * (4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy + extra
-    return replace(model, duration=min(_MOST_SECONDS, ceil(longest)))
+    return repeat.times * (longest_fault + 4 * times.spread + 2 * times.timeout + _ACTIONS) + repeat.healthy
 
 
 def _list_excused_windows(faults: Sequence[Fault], load: FaultLoad) -> list[tuple[float, float]]:

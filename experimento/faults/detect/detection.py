@@ -1,13 +1,11 @@
 """Run a detection experiment: repeat the fault while following the monitor and the load, and store the result."""
 
-import os
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
-from itertools import takewhile
 from pathlib import Path
 from statistics import fmean
 
@@ -17,6 +15,7 @@ from comun.store import heartbeat
 from experimento.faults.active_fault import ActiveFault
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.repetition import MOST_UNOBSERVED, Controls, Repeater
+from experimento.faults.live_requests import LiveRequests
 from experimento.faults.load import Load
 from experimento.faults.observers import MonitorView
 from experimento.faults.observers.log import Log, MonitorLog
@@ -28,115 +27,15 @@ from experimento.faults.report.outcome import SPAN, STABLE_TIME
 from experimento.faults.target import ApplicationTarget, Target, list_faults
 from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import is_refuted
-from experimento.judgement.fault_signs import excuse_misses, list_signs
-from experimento.judgement.judging import judge_requirements
+from experimento.judgement.fault_signs import excuse_doubtful_misses, list_signs
 from experimento.judgement.measures import measure_run
-from experimento.judgement.models import RequirementResult
-from experimento.reports.judge_folder import read_requirements
-from experimento.runs import detection, records
+from experimento.runs import detection
 from experimento.runs.detection import Observations, ObstacleCode
-from experimento.runs.fault_record import build_fault_record
-from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
-from experimento.stats.verdict import PLAIN_FAILURE
 from experimento.system.file.fault_tables import Monitor
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup
 from experimento.workload.load import MonotonicClock
-
-_GROWTH = 1.1  # of the records between two judgements, which keeps their total cost linear
-_TOLERANCE = 2  # times the share of failures before the first fault that still counts as normal service
-
-
-class LiveRequests:
-    """The requests that have ended so far, as the client saw them."""
-
-    def __init__(self, folder: Path) -> None:
-        """Raises UnreadableRun."""
-        self._path = folder / records.RECORDS
-        self._plan = records.read_plan(folder)
-        self.requirements = read_requirements(Run("", [], plan=self._plan))
-        self._records: list[Record] = []  # in order of completion
-        self._position = self._judged = 0
-        self._folder = folder
-        self._inode: int | None = None
-
-    def is_serving(self, observations: Observations, since: int) -> bool | None:
-        """Return whether the latest requests fared as those before the first fault.
-
-        Return None if none that began after `since` (microseconds) has ended.
-        """
-        if self._plan.get("no_load"):
-            return True
-        self._read()
-        if not self._records or self._records[-1].intended < since:
-            return None
-        latest = _get_end_time(self._records[-1])
-        injected = observations["repetitions"][0]["failure"]["start"]
-        recent = list(takewhile(lambda record: _get_end_time(record) > latest - SPAN, reversed(self._records)))
-        before = list(takewhile(lambda record: _get_end_time(record) < injected, self._records))
-        return _compute_failure_share(recent) <= _TOLERANCE * _compute_failure_share(before)
-
-    def has_failed(self, observations: Observations, progress: float) -> bool:
-        """Return whether a requirement on the requests fails even if the rest of the run is flawless.
-
-        `progress` is the share of the run that is over. Later evidence can only turn accepted requests into failures.
-        """
-        self._read()
-        if len(self._records) <= _GROWTH * self._judged or all(
-            requirement.of_monitor for requirement in self.requirements
-        ):
-            return False
-        self._judged = len(self._records)
-        run = Run("", self._records, plan={**self._plan, "planned": len(self._records)}, observations=observations)
-        return any(
-            item["refutes"] and _exceeds_whole_run(item, requirement.share, progress)
-            for requirement, item in zip(
-                self.requirements, judge_requirements(run, measure_run(run), None, self.requirements), strict=True
-            )
-            if not requirement.of_monitor
-        )
-
-    def list_signs(self, observations: Observations) -> list[str]:
-        """Return what has shown each injection so far; nothing for a fault that needs no signs."""
-        if not observations.get("unchecked"):
-            return []
-        signs = {sign["injection"]: sign for sign in detection.read_signs(self._folder) or ()}
-        starts = build_fault_record(observations).failures.members
-        if all(start.reported_at for start in starts):
-            return []  # the usual case, which needs no look at the requests
-        self._read()
-        # Stray alarms may leave the verdict inconclusive, but they are no reason to stop.
-        quiet: Observations = {**observations, "false_alarms": []}
-        run = Run("", self._records, plan=self._plan, observations=quiet, signs=list(signs.values()))
-        return list_signs(run, measure_run(run))
-
-    def _read(self) -> None:
-        with self._path.open("rb") as file:
-            if (inode := os.fstat(file.fileno()).st_ino) != self._inode:  # a load that ends may revise its records
-                self._inode = inode
-                self._records = []
-                self._position = 0
-            file.seek(self._position)
-            lines = [line for line in file if line.endswith(b"\n")]  # the last one may be half written
-        self._position += sum(map(len, lines))
-        self._records += [Record.from_line(line.decode()) for line in lines]
-
-
-def _exceeds_whole_run(item: RequirementResult, target: float, progress: float) -> bool:
-    """Return whether the failures so far are too many for the whole run, by their interval or as a plain failure."""
-    is_plain = item.get("spent", 0) * progress >= PLAIN_FAILURE
-    return is_plain or (item["high"] is not None and (1 - item["high"]) * progress > 1 - target)
-
-
-def _get_end_time(record: Record) -> int:
-    return record.done or record.intended
-
-
-def _compute_failure_share(requests: list[Record]) -> float:
-    failed = sum(record.outcome is not RequestOutcome.ACCEPTED and not record.client_limit for record in requests)
-    return failed / max(1, len(requests))
-
 
 SPREAD = 5.0  # seconds of the longest random wait, if neither the monitor's period nor a time limit is known
 _TIMEOUT = 30.0  # seconds; the default without a time limit
@@ -163,7 +62,7 @@ def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: f
     folder = load.folder
     watcher = _find_monitor_owner(fault.target, repeat)
     monitor = watcher.resolve_monitor(fault.definition)
-    requests = LiveRequests(folder)
+    requests = load.requests
     source = watcher.open_monitor(fault.definition, now, reads_incidents=repeat.reads_incidents)
     # The actions run in another thread, so that the monitor is read while a slow command runs.
     with closing(source), ThreadPoolExecutor(1) as pool:
@@ -176,17 +75,21 @@ def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: f
 
         def after_repetition() -> ObstacleCode | None:
             detection.write_observations(folder, observations)
-            signs[:] = requests.list_signs(observations)
+            signs[:] = _list_live_signs(requests, observations)
             if len(signs) >= MOST_UNOBSERVED and not any(signs[-MOST_UNOBSERVED:]):
                 return "unseen"
             progress = min(len(repetitions) / repeat.times, (now() - started) / max(1, earliest - started))
             if repeat.stops_early and (requests.has_failed(observations, progress) or has_monitor_failed()):
                 return "refuted"
+            is_last = len(repetitions) == observations["planned"]
+            if is_last and fault.lacks_masked_requests(requests.make_run(observations=observations)):
+                observations["planned"] += 1
             return None if load.is_running else "load_ended"
 
         def has_monitor_failed() -> bool:
             requirements = requests.requirements
-            seen = excuse_misses(observations, signs)
+            stored = Run("", [], observations=observations, signs=fault.watch.signs if fault.watch else None)
+            seen = excuse_doubtful_misses(stored, signs).observations or observations
             return any(is_refuted(item, seen, len(requirements)) for item in requirements if item.of_monitor)
 
         def is_cut_short() -> bool:
@@ -199,9 +102,11 @@ def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: f
         inject = partial(pool.submit, fault.inject, load)
         undo = partial(pool.submit, fault.undo_repetition)
         is_serving = partial(requests.is_serving, observations)
-        controls = Controls(now, time.sleep, inject, undo, is_serving, fault.early_end.get_span, fault.get_delay)
+        controls = Controls(now, time.sleep, inject, undo, is_serving, fault.early_end.get_span)
         linger = _PANEL_LINGER if isinstance(source, SuitePanel) else 0
         observer = StateObserver(source, now)
+        if fault.watch:
+            fault.watch.monitor = observer
         repeater = Repeater(observations, observer, controls, round(fault.definition.recovers * 1e6), linger=linger)
         detection.write_observations(folder, observations)
         repeater.run(after_repetition)
@@ -216,6 +121,13 @@ def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: f
     if not repetitions:
         return FaultPeriod(now(), now())
     return FaultPeriod(repetitions[-1]["failure"]["start"], repetitions[-1]["recovery"]["end"])
+
+
+def _list_live_signs(requests: LiveRequests, observations: Observations) -> list[str]:
+    """Return what has shown each injection so far; nothing if the fault needs no signs."""
+    # Stray alarms may leave the verdict inconclusive, but they are no reason to stop.
+    run = requests.make_run(observations={**observations, "false_alarms": []})
+    return list_signs(run, measure_run(run))
 
 
 def _find_monitor_owner(target: Target, repeat: RepeatPlan) -> Target:

@@ -36,7 +36,6 @@ class Controls:
     is_serving: Callable[[int], bool | None] = lambda _since: True  # None: no request since that time has ended
     # When the latest fault was last seen active, and first seen over; None unless it has ended without its undo.
     get_early_end: Callable[[], tuple[int, int] | None] = lambda: None
-    get_delay: Callable[[], int] = lambda: 0  # how long after `inject` its process was seen to end, so far
 
 
 class Repeater:
@@ -68,7 +67,7 @@ class Repeater:
         self._was_down = False  # an old "down" line may still hold, and no `up` pattern can show otherwise
 
     def run(self, after_each: Callable[[], ObstacleCode | None]) -> None:
-        """Repeat the fault. `after_each` may return a reason to stop early. Raises the errors of the actions."""
+        """Repeat the fault. `after_each` may plan more, or return a reason to stop. Raises the actions' errors."""
         record = self._observations
         observer = self._observer
         record["stopped"] = self._start()
@@ -79,8 +78,9 @@ class Repeater:
             observer.keep_baseline()
             record["repetitions"].append(self._repeat(wait))
             unrecovered = self._wait_for_service(record["repetitions"][-1])
+            code = after_each() or unrecovered
             is_last = len(record["repetitions"]) == record["planned"]
-            if (code := after_each() or unrecovered) and not is_last:
+            if code and not is_last:
                 record["stopped"] = {"code": code, "detail": ""}
             elif not is_last:
                 record["stopped"] = self._find_persistent_obstacle() or self._wait_until_up(0)
@@ -184,7 +184,6 @@ class Repeater:
     def _repeat(self, wait: int) -> Repetition:
         observer = self._observer
         failure = self._observe_action(self._controls.inject, ReportedState.DOWN, self._observations["timeout"])
-        delay = self._controls.get_delay()
         self._excuse_if_over(failure)
         if not self._observations["repetitions"] and failure["obstacle"] and failure["obstacle"]["code"] == "unmatched":
             # A slow monitor and a wrong pattern look alike until the pattern matches.
@@ -213,8 +212,6 @@ class Repeater:
         if failure["outcome"] != "seen":  # a report that comes late is not a false alarm
             self._poll_until(lambda: observer.is_down, self._now() + self._quiet_period)
             self._note_late_alarm(failure, observer.changes[known_changes:])
-            if self._controls.get_delay() > delay:
-                failure["outlived"] = True
         if not is_visible:
             self._wait_until_up(self._recovery_timeout)
         return {"wait": wait, "failure": failure, "recovery": recovery}
@@ -255,18 +252,19 @@ class Repeater:
 
         future = action()
         self._poll_until(future.done)
-        start, end = future.result()
+        start, end, last_working = future.result()
         self._poll_until(lambda: find_report() is not None, end + timeout)
-        if state is ReportedState.DOWN and (delay := self._controls.get_delay()):
-            report = find_report()
-            end = max(end, min(end + delay, report.at if report else end + delay))  # an alarm shows the fault too
-            self._poll_until(lambda: find_report() is not None, end + timeout)
         if timeout and find_report() is None and observer.until < end + timeout:  # a slow source, or an unfinished line
             self._poll_until(lambda: bool(find_report() or observer.problem or observer.until >= end + timeout))
         sighting: Sighting = {
             "start": start, "end": end, "outcome": "missed", "after": end + timeout, "at": None, "obstacle": None
         }  # fmt: skip
-        if change := find_report():
+        change = find_report()
+        if last_working and not (change and change.at < last_working):  # an earlier alarm shows an earlier fault
+            sighting["last_working"] = last_working
+        if change and timeout and change.after > end + timeout:  # the wait for a `[[process]]` outlasted the timeout
+            return sighting | {"late": change.at}
+        if change:
             return sighting | {"outcome": "seen", "after": change.after, "at": change.at}
         if doubt := self._find_doubt(state, start, end + timeout // 2):
             return sighting | {"outcome": "unobserved", "after": doubt[0], "obstacle": doubt[1]}

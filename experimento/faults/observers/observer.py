@@ -76,6 +76,9 @@ class StateObserver:
             self.absence = self._source.absence
             self.last_text = self.last_text or self.absence
 
+    def close(self) -> None:
+        self._source.close()
+
     def keep_baseline(self) -> None:
         """Remember the current reading as the one of a healthy component."""
         self._baseline = self._evidence

@@ -37,6 +37,7 @@ from experimento.faults.report.verdict_text import (
     quote_whole,
 )
 from experimento.judgement.detection import Detection
+from experimento.judgement.masking import list_active_faults
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
 from experimento.judgement.wording import (
@@ -129,10 +130,10 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
     (fault_run,) = fault_runs
     name = fault_run.fault.name
     detection = fault_run.detection
-    times = len(detection.repetitions) if detection else 0
+    times = len(list_active_faults(fault_run.run)) if fault_run.run and fault_run.run.is_repeated else 0
     if detection and detection.own:
         sentence = N_("Fallos «{name}» que el propio sistema produjo en {time}: {n}.")
-        return _(sentence, name=name, time=format_duration(detection.own.watched), n=count(times))
+        return _(sentence, name=name, time=format_duration(detection.own.watched), n=count(len(detection.repetitions)))
     if not times:
         return _("Prueba con el fallo «{name}».", name=name)
     return ngettext(

@@ -146,7 +146,7 @@ def _measure_slowest_recovery(run: Run, measures: Measures, times: FaultTimes, r
     recovered = measure_recovery(_discount_stalls(run, measures), times["injected"], times["undone"], required)
     if recovered is None or times["back"] is None:
         return None
-    spans = list_fault_spans(run) if run.detection else []
+    spans = list_fault_spans(run) if run.is_repeated else []
     earlier = [
         measure_recovery(_slice_by_time(measures, start - WINDOW, following), start, end, required)
         for (start, end), (following, _end) in pairwise(spans)

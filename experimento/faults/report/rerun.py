@@ -66,7 +66,8 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
                 yield from _size_answers(load, shares)
             if item["more"]:
                 sent = summary["masked"]["total"]
-                yield _size_masking(load, sent, _MARGIN * (sent + item["more"]), rate * hold)
+                injections = len(fault_run.run.injections) if fault_run.run else 1  # another run may stop after one
+                yield _size_masking(load, sent / max(1, injections), _MARGIN * (sent + item["more"]), rate * hold)
         elif item["more"] or item.get("needed"):
             needed = item.get("needed") or summary["service"]["total"] + item["more"]
             yield "--duration", _MARGIN * max(needed / rate + end - start, load.seconds)
@@ -82,7 +83,7 @@ def _size_answers(load: FaultLoad, shares: UnavailableAnswers) -> Iterator[tuple
         yield "--duration", baseline_seconds / (1 - _AFTER_INJECTION)
 
 
-def _size_masking(load: FaultLoad, sent: int, needed: float, in_whole_fault: float) -> tuple[str, float]:
+def _size_masking(load: FaultLoad, sent: float, needed: float, in_whole_fault: float) -> tuple[str, float]:
     """Return the option that sends `needed` requests during the faults, which a longer load does not lengthen."""
     if load.repeat:
         return "--repeat", load.repeat.times * needed / sent

@@ -19,7 +19,7 @@ from experimento.faults.report.outcome import FaultResult, is_unobserved
 from experimento.judgement.circumstances import list_caveats
 from experimento.judgement.detection import Detection
 from experimento.judgement.detection_verdicts import advise_repetitions
-from experimento.judgement.fault_signs import explain_unseen
+from experimento.judgement.fault_signs import UNSEEN
 from experimento.judgement.interventions import list_interventions_of
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.wording import (
@@ -222,7 +222,7 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
 
 def _iter_gaps(summary: Summary, result: FaultResult) -> Iterator[str]:
     """Yield the load's missing evidence, and then its warnings, which may name the cause."""
-    has_other_gaps = summary["gaps"] != [explain_unseen()]
+    has_other_gaps = not all(gap.startswith(_(UNSEEN)) for gap in summary["gaps"])
     if result.lost is None and "detection" not in summary and has_other_gaps:
         yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
     yield from summary["gaps"]

@@ -60,12 +60,12 @@ class CommandFault(Table):
     component: str = ""
     """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
     lasts: PositiveTime = 5.0
-    """Time from `inject` to `undo`; the minimum, if the fault is repeated. `masked` may raise the default.
+    """Time from the fault's beginning to `undo`; the minimum, if a monitor times it. Requirements raise the default.
 
     For a system's own faults: lines closer than this are one fault. By default each is one.
     """
     recovers: PositiveTime = 30.0
-    """Time that the service may take to recover after `undo`."""
+    """Time that the service may take to recover after `undo`, and the component to stop after `inject`."""
     confirm_url: ComponentAddress = ""
     """The component's own HTTP or `tcp://HOST:PORT` address. It must fail after `inject`, and work after `undo`."""
     confirm_command: Command = ""

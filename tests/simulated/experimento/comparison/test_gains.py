@@ -31,7 +31,7 @@ def write_side(
     system_files = {"digests": files or {"app.py": "1"}, "left_out": [], "is_cut": False, "edited": edited}
     plan = {"requirements": [requirement], "experiment_file": entries, "fault": FAULT, "system_files": system_files}
     run_folder = write_run(replace(run, plan={**run.plan, **plan}), folder / "crash" / "run")
-    for name, document in ((INJECTION, run.injection), (DETECTION, run.observations)):
+    for name, document in ((INJECTION, run.injections and run.injections[0]), (DETECTION, run.observations)):
         if document:
             records.write_document(run_folder / name, document)
     (folder / "crash" / "folder").touch()
@@ -44,7 +44,7 @@ def crashed(outage, *, hold=10, seconds=25):
     """Return a run whose fault begins at second 5, and whose clients have no service for `outage` seconds."""
     events = [Event(EventKind.INJECTED, "crash", at(5)), Event(EventKind.UNDONE, "crash", at(5 + hold))]
     run = load(seconds, lambda time: 5 <= time < 5 + outage)
-    return replace(run, events=events, injection={"injected": at(5), "undoing": at(5 + hold)})
+    return replace(run, events=events, injections=[{"injected": at(5), "undoing": at(5 + hold)}])
 
 
 def monitored(delay, poll=10_000, *, inject_time=0, spread=0.01, period=1):

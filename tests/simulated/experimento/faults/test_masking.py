@@ -14,7 +14,7 @@ from click.testing import CliRunner
 from comun.messages import Status
 from experimento.cli.report import command as report_command
 from experimento.faults.catalogue import FAULTS
-from experimento.faults.detect.detection import LiveRequests
+from experimento.faults.live_requests import LiveRequests
 from experimento.faults.report import document as report
 from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
@@ -67,8 +67,8 @@ def repeated(fails, *, injected=1, undo=(6, 6), up=8, hold=5, times=3):
 
 def single(fails, *, injected=1, undoing=11, seconds=30, is_old=False):
     events = [Event(EventKind.INJECTED, "crash", at(1)), Event(EventKind.UNDONE, "crash", at(undoing))]
-    injection = None if is_old else {"injected": at(injected), "undoing": at(undoing)}
-    return replace(load(seconds, fails), events=events, injection=injection)
+    injections = [] if is_old else [{"injected": at(injected), "undoing": at(undoing)}]
+    return replace(load(seconds, fails), events=events, injections=injections)
 
 
 def never(*_time):
@@ -210,7 +210,7 @@ def answered(*, usual=0.9, during=None, seed=1, fault="receptor-down", size=3_00
             trails[record.id] = trails[record.id]._replace(status=Status(rng.random() < during))
     events = [Event(EventKind.INJECTED, fault, at(10)), Event(EventKind.UNDONE, fault, at(15))]
     injection = {"injected": at(10), "undoing": at(15)}
-    return replace(run, trails=trails, reconciliation=reconcile(trails), events=events, injection=injection)
+    return replace(run, trails=trails, reconciliation=reconcile(trails), events=events, injections=[injection])
 
 
 SHORT = {"rate": 30, "size": 900}

@@ -63,12 +63,13 @@ def test_a_drawn_outage_is_measured_to_a_few_requests(mode, users, usual) -> Non
     rng = random.Random(f"{mode} {users} {usual}")
     for seed in range(5):
         seconds = rng.uniform(1.5, 12)
-        service = down(seconds, after=rng.choice((0, 0.3)), mode=mode, usual=usual)
+        after = rng.choice((0, 0.3))
+        service = down(seconds, after=after, mode=mode, usual=usual)
         run = simulate_load(service, seed=seed, users=users)
         # Users who hang cannot see that service is back until they time out and ask again.
         blind = service.timeout + 0.3 if users and mode == "hang" else 0
         (duration,) = measure(run)
-        assert seconds - 0.1 <= duration <= seconds + 0.35 + blind
+        assert seconds - after - 0.1 <= duration <= seconds - after + 0.35 + blind
 
 
 @pytest.mark.parametrize("mode", ["error", "refuse", "pause", "hang"])
@@ -95,7 +96,17 @@ CASES = {  # the service, the load, the seconds without service, and the verdict
     "two refusals among usual errors": (down(0.04, mode="refuse", usual=0.1), {}, 0.04, "met"),
     "one replica of three": (down(5, broken=1 / 3), {}, 5, "not_met"),
     "one paused replica of three": (down(5, broken=1 / 3, mode="pause"), {}, 5, "not_met"),
-    "a cache hides the start": (down(10, after=6), {}, 10, "not_met"),
+    "a cache hides the start": (down(10, after=6), {}, 4, "not_met"),
+    "a cache, and then a quick failover": (down(7, after=6), {}, 1, "met"),
+    "a cache, and then a pause": (down(7.5, after=6, mode="pause"), {}, 1.5, "met"),
+    "a cache, among usual errors": (down(7, after=6, usual=0.05), {}, 1, "met"),
+    "the undo ends an outage that a cache delayed": (down(10.1, after=9), {}, 1.1, "inconclusive"),
+    "an outage may have begun just after the last good request": (
+        down(7.95, after=6),
+        {"rate": 2},
+        2.5,
+        "inconclusive",
+    ),
     "a second outage after the undo": (Service(((7, 7.8), (20, 21)), usual=0.05), {}, 1, "met"),
     "only the undo is noticed": (down(10.5, after=10), {}, 0.5, "met"),
     "only the undo is noticed, among usual errors": (down(11, after=10, usual=0.05), {}, 1, "met"),
@@ -140,6 +151,11 @@ def test_an_outage_at_the_undo_is_named_and_does_not_make_up_for_a_brief_fault()
     assert judge(run)["verdict"] == "met"
     assert "el único corte llegó después de deshacer el fallo" in judge(run)["reason"]
     assert judge(run, "time_without_service<4s")["verdict"] == "inconclusive"
+
+
+def test_an_outage_that_the_undo_ended_gets_the_lasts_that_would_decide() -> None:
+    assert 'lasts = "13s"' in judge(simulate_load(down(10.1, after=8.5)))["reason"]
+    assert judge(simulate_load(down(13.1, after=8.5), hold=13))["verdict"] == "not_met"
 
 
 def test_an_outage_at_the_undo_does_not_hide_the_scattered_failures_before_it() -> None:
@@ -220,7 +236,7 @@ def test_the_suites_clients_lack_service_only_while_a_fault_spoils_the_answers(s
         for check_id, trail in run.trails.items()
     }
     events = [event._replace(name="receptor-down") for event in timing.events]
-    run = replace(run, trails=trails, reconciliation=reconcile(trails), events=events, injection=timing.injection)
+    run = replace(run, trails=trails, reconciliation=reconcile(trails), events=events, injections=timing.injections)
     assert (measure(run), judge(run)["verdict"]) == ([pytest.approx(seconds, abs=0.03)], verdict)
 
 

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from experimento.judgement.summary import summarize
+from experimento.runs.events import Event, EventKind
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.stats.requirements import parse_requirement
@@ -179,3 +180,72 @@ def test_a_process_that_outlives_the_timeout_makes_no_miss(is_outlived, verdict)
     for repetition in run.observations["repetitions"]:
         repetition["failure"] |= {"late": repetition["recovery"]["end"], **({"outlived": True} if is_outlived else {})}
     assert list_verdicts(replace(run), "misses==0") == [verdict]
+
+
+def note(run, code, detail="", injections=(0,)):
+    signs = [{"injection": number, "code": code, "detail": detail} for number in injections]
+    return replace(run, signs=[*run.signs, *signs])
+
+
+@pytest.mark.parametrize("code", ["closed", "closed_late"])
+def test_a_port_that_closed_shows_nothing_and_gives_the_line_to_paste(code):
+    summary = judge(note(load(), code, "5202"), "masked>=90%")
+    assert (summary["verdict"], summary["fault_signs"]) == ("inconclusive", [])
+    assert summary["gaps"][0].endswith('confirm_url = "tcp://127.0.0.1:5202"')
+
+
+def test_the_port_of_a_stored_run_is_still_its_sign():
+    assert judge(note(load(), "port", "5202"), "masked>=90%")["verdict"] == "met"
+
+
+@pytest.mark.parametrize(("requirement", "has_alarm"), [("misses==0", False), ("detection_p50<100ms", True)])
+@pytest.mark.parametrize(("code", "verdict"), [("closed", "not_met"), ("closed_late", "inconclusive")])
+def test_a_port_that_closed_late_leaves_a_late_or_missed_alarm_undecided(requirement, has_alarm, code, verdict):
+    run = note(repeat([has_alarm] * 8, failing=range(8)), code, "5202", range(8))
+    (result,) = judge(run, requirement)["requirements"]
+    assert result["verdict"] == verdict
+    assert ("tcp://127.0.0.1:5202" in result["reason"]) is (verdict == "inconclusive")
+
+
+def test_a_port_that_closed_late_takes_nothing_from_a_quick_alarm():
+    run = note(repeat([True] * 8), "closed_late", "5202", range(8))
+    assert list_verdicts(run, "detection_p50<1s", "misses==0", "masked>=90%") == ["met"] * 3
+
+
+def test_a_drain_that_nothing_timed_does_not_count_as_masking():
+    run = load(Service(spans=((INJECTION + 9, INJECTION + 9.5),)))
+    (result,) = judge(run, "masked>=80%")["requirements"]
+    assert (result["verdict"], "confirm_url = " in result["reason"]) == ("inconclusive", True)
+    assert list_verdicts(note(run, "ended", "web"), "masked>=80%") == ["met"]  # it ended at once, and a cache served
+
+
+@pytest.mark.parametrize(("last_working", "verdict"), [(0, "inconclusive"), (at(INJECTION + 7.9), "not_met")])
+def test_a_refutation_must_hold_if_the_fault_began_as_early_as_it_can_have(last_working, verdict):
+    run = note(load(Service(spans=((INJECTION + 8, INJECTION + 8.5),))), "ended", "web")
+    injection = {"injected": at(INJECTION + 8), "last_working": last_working, "undoing": at(INJECTION + 10)}
+    assert list_verdicts(replace(run, injections=[injection]), "masked>=90%") == [verdict]
+
+
+@pytest.mark.parametrize(("last_working", "verdict"), [(0, "inconclusive"), (350_000, "met")])
+def test_a_monitor_is_timed_from_when_the_component_was_last_seen_working(last_working, verdict):
+    run = repeat([True] * 8, signs=range(8))
+    for failure in (repetition["failure"] for repetition in run.observations["repetitions"]):
+        failure |= {"end": failure["start"] + 360_000, "last_working": failure["start"] + last_working}
+    assert list_verdicts(replace(run), "detection_p50<100ms") == [verdict]
+
+
+def test_a_fault_that_was_held_beyond_its_length_refutes_nothing():
+    run = load(Service(spans=((INJECTION + 6, INJECTION + 10),)))
+    assert list_verdicts(run, "masked>=90%") == ["not_met"]
+    assert list_verdicts(note(run, "held_longer"), "masked>=90%") == ["inconclusive"]
+
+
+@pytest.mark.parametrize(("failing", "verdict"), [(0, "inconclusive"), (9, "met")])
+def test_injections_that_followed_a_failure_which_only_a_witness_showed_earn_nothing(failing, verdict):
+    timed = repeat([True] * 10, failing=[failing])
+    periods = [(item["failure"]["start"], item["recovery"]["start"]) for item in timed.observations["repetitions"]]
+    kinds = (EventKind.INJECTED, EventKind.UNDONE)
+    events = [Event(kind, "crash", time) for period in periods for kind, time in zip(kinds, period, strict=True)]
+    injections = [{"injected": start, "undoing": undo} for start, undo in periods]
+    run = replace(timed, observations=None, signs=None, events=events, injections=injections)
+    assert list_verdicts(run, "masked>=98%") == [verdict]

@@ -133,8 +133,31 @@ def test_a_repeated_fault_is_held_if_its_requests_are_judged(tmp_path, tables, w
     ],
 )
 def test_a_single_fault_lasts_long_enough_to_prove_masking(tmp_path, fault, tables, requirement, lasts):
-    steps = show(fault, "--experiment", describe(tmp_path, tables), "--require", requirement)["method"]
-    assert [step["pauses"]["after"] for step in steps if "pauses" in step] == [lasts]
+    document = show(fault, "--experiment", describe(tmp_path, tables), "--require", requirement)
+    assert document["configuration"]["lasts"] == lasts
+
+
+BRIEF = CRASH + "lasts = '1s'\n"
+
+
+@pytest.mark.parametrize(
+    ("tables", "words", "repeats"),
+    [
+        (BRIEF, (), True),
+        (BRIEF + MONITOR, (), True),
+        (BRIEF + MONITOR, ("--require", "misses==0"), True),
+        (BRIEF.replace("rate = 25", ""), ("--threads", 5), True),
+        (CRASH, (), False),  # it is held for longer instead
+        (BRIEF, ("--duration", "30s"), False),
+        (BRIEF.replace("rate = 25", "rate = 25\nduration = '30s'"), (), False),
+        (BRIEF.replace("rate = 25", ""), ("--threads", 5, "--requests", 30), False),
+        (BRIEF, ("--shape", "5/s 20s"), False),
+        (BRIEF + MONITOR, ("--repeat", 3), False),
+    ],
+)
+def test_a_brief_fault_is_repeated_for_masking_unless_the_user_has_set_the_length(tmp_path, tables, words, repeats):
+    document = show("crash", "--experiment", describe(tmp_path, tables), "--require", "masked>=99%", *words)
+    assert document["configuration"]["repeats_to_mask"] is repeats
 
 
 @pytest.mark.parametrize(
@@ -149,8 +172,10 @@ def test_a_single_fault_lasts_long_enough_to_prove_masking(tmp_path, fault, tabl
 )
 def test_a_fault_outlasts_the_time_without_service_and_the_load_outlasts_both(tmp_path, fault, tables, limit, lasts):
     words = ("--experiment", describe(tmp_path, tables), "--require", f"time_without_service<{limit}")
-    load_step, loading, inject, _undo = show(fault, *words)["method"]
+    document = show(fault, *words)
+    load_step, loading, _hold = document["method"]
     options = load_step["provider"]["arguments"]["options"]
     seconds = float(options[options.index("--duration") + 1].removesuffix("s"))
-    assert inject["pauses"]["after"] == lasts
+    assert document["configuration"]["lasts"] == lasts
+    assert bool(document["configuration"]["outlasts"]) is ("lasts" not in tables)
     assert seconds >= loading["provider"]["arguments"]["seconds"] + lasts + 5
