@@ -43,6 +43,7 @@ from experimento.output.progress import make_console
 from experimento.reports.judge_folder import judge_folder
 from experimento.reports.run_report import print_report
 from experimento.runs import records
+from experimento.runs.models import RunPlan
 from experimento.runs.records import RUNS, Record, RequestOutcome
 from experimento.system.evidence.interface import make_evidence
 from experimento.system.reading import System
@@ -81,7 +82,7 @@ class Recorder:
         if self._file is not None:
             records.write_records(self._file, [record])
 
-    def end(self, host: str, users: int) -> dict[str, Any]:
+    def end(self, host: str, users: int) -> RunPlan:
         """Wait for the outstanding requests, close the file and return the run's metadata."""
         self.under_way.join(TIMEOUT)
         if self._file is not None:

@@ -12,7 +12,7 @@ from fnmatch import fnmatch
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import psutil
 import redis
@@ -72,9 +72,9 @@ def describe_machine() -> dict[str, Any]:
     }
 
 
-def describe_load_generator() -> dict[str, Any]:
+def describe_load_generator() -> Provenance:
     """Return the provenance of the load generator alone, for a run against a system that is not supervised here."""
-    return {"of": "load", **describe_machine(), "versions": read_versions(), **read_revision()}
+    return cast("Provenance", {"of": "load", **describe_machine(), "versions": read_versions(), **read_revision()})
 
 
 def read_versions() -> dict[str, str]:

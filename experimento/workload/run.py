@@ -9,7 +9,7 @@ from datetime import datetime
 from operator import attrgetter
 from pathlib import Path
 from statistics import median_low
-from typing import Any
+from typing import cast
 
 import click
 import numpy as np
@@ -33,6 +33,7 @@ from experimento.reports.judge_folder import get_default_requirements, judge_fol
 from experimento.reports.run_report import print_report
 from experimento.runs import detection, events, records
 from experimento.runs.edits import warn_of_edits_during_load
+from experimento.runs.models import GeneratorHealth, RunPlan
 from experimento.runs.records import ConnectionMode, Record, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
 from experimento.runs.trails import LedgerUnreadable
@@ -120,7 +121,7 @@ class PreparedRun:
         # This provisional plan remains if the process is killed or Ctrl-C is pressed twice. It describes the run and
         # marks its last requests as missing.
         initial_plan = _build_initial_plan(order, self._settings.var_dir)
-        provisional = {**initial_plan, **evidence.told(), "interrupted": True, "abandoned": True}
+        provisional: RunPlan = {**initial_plan, **evidence.told(), "interrupted": True, "abandoned": True}
         expects_suite = order.system.is_suite and order.connection_mode is None
         expected_mode = ConnectionMode.KEEP if expects_suite else self._generator.connection_mode
         provisional |= _describe_connection_mode(order, expected_mode)
@@ -156,7 +157,7 @@ def get_settle_timeout(settings: Settings) -> float:
 
 def reconcile_run(
     folder: Path,
-    plan: dict[str, Any],
+    plan: RunPlan,
     completed: Iterable[Record],
     evidence: EvidenceSource,
     console: Console,
@@ -188,10 +189,9 @@ def reconcile_run(
         plan_updates = evidence.gather(folder, ids, longest=longest, console=console)
         if declared := [hop for hop in plan.get("hops", ()) if hop not in plan_updates.get("hops", plan["hops"])]:
             plan["declared_hops"] = declared
-        plan |= plan_updates | {
-            "joined": Clock().now(),
-            "interrupted": plan["interrupted"] or plan_updates.get("interrupted", False),
-        }
+        plan_updates["interrupted"] = plan["interrupted"] or plan_updates.get("interrupted", False)
+        plan |= plan_updates
+        plan["joined"] = Clock().now()
         plan["evidence"] = (folder / RECONCILIATION).exists()
     except (ConfigurationError, SuiteNotLocal, LedgerUnreadable, StoreUnavailable) as exc:
         plan["evidence"] = not isinstance(exc, SuiteNotLocal)
@@ -292,48 +292,50 @@ def count_requests_to_prove(
     return max((count_requests_needed(failures, share, outage_size) for share in shares), default=1)
 
 
-def _describe_load(order: RunSpec) -> dict[str, Any]:
+def _describe_load(order: RunSpec) -> RunPlan:
     return _describe_model(order.model, order.outage)
 
 
-def _describe_model(model: ClosedModel | OpenModel, outage: DeclaredOutage | None) -> dict[str, Any]:
+def _describe_model(model: ClosedModel | OpenModel, outage: DeclaredOutage | None) -> RunPlan:
     """Return the `run.json` fields that describe the load model."""
     kind = "closed" if isinstance(model, ClosedModel) else "open"
-    fields = {name: value for name, value in asdict(model).items() if value != ""}
+    fields = cast("RunPlan", {name: value for name, value in asdict(model).items() if value != ""})
     if "replay" in fields:
         del fields["arrivals"]  # a replay has its own arrival times
     if outage and isinstance(model, OpenModel) and model.is_uneven:
         fields["outage_requests"] = count_affected_requests(outage, np.fromiter(model.offsets(), np.int64))
-    return {"model": kind, **fields, "outage": outage and outage.text}
+    return {"model": kind, **fields, "outage": outage.text if outage else None}
 
 
-def _build_initial_plan(order: RunSpec, var_dir: Path) -> dict[str, Any]:
+def _build_initial_plan(order: RunSpec, var_dir: Path) -> RunPlan:
     """Return the `run.json` fields that are known before the first request."""
-    count_by = order.system.tables.request.count_by
-    return {
+    plan: RunPlan = {
         "version": records.VERSION,
         "url": order.system.shown_url,
         **_describe_load(order),
         "timeout": order.timeout,
         "planned": order.model.planned,
         "requirements": [requirement.text for requirement in order.requirements],
-        **({"maintenance": order.maintenance} if order.maintenance else {}),
-        **({"clock_step": order.clock_step} if order.clock_step else {}),
-        **({"count_by": mask(count_by)} if count_by else {}),
-        **order.system.describe_hypothesis(),
         "experiment_file": order.system.list_entries(var_dir),
         "sequential": order.until_decided is not None,
         "warnings": _warn_about_maintenance(order),
     }
+    if order.maintenance:
+        plan["maintenance"] = order.maintenance
+    if order.clock_step:
+        plan["clock_step"] = order.clock_step
+    if count_by := order.system.tables.request.count_by:
+        plan["count_by"] = mask(count_by)
+    return plan | cast("RunPlan", order.system.describe_hypothesis())
 
 
-def _build_final_plan(initial_plan: dict[str, Any], order: RunSpec, result: LoadResult) -> dict[str, Any]:
+def _build_final_plan(initial_plan: RunPlan, order: RunSpec, result: LoadResult) -> RunPlan:
     return {
         **initial_plan,
         "started": result.started,
         "ended": result.ended,
         "interrupted": result.interrupted,
-        "generator": asdict(result.fared),
+        "generator": cast("GeneratorHealth", asdict(result.fared)),
         **_describe_client_actions(order.system, result),
         "warnings": [
             *list_generator_warnings(result.fared, order.model),
@@ -343,28 +345,28 @@ def _build_final_plan(initial_plan: dict[str, Any], order: RunSpec, result: Load
     }
 
 
-def _describe_connection_mode(order: RunSpec, mode: ConnectionMode) -> dict[str, Any]:
+def _describe_connection_mode(order: RunSpec, mode: ConnectionMode) -> RunPlan:
     """Return the `run.json` fields that say how the load connects. A command or a task has no such connections."""
     if not order.system.tables.put.url:
         return {}
     return {"connection_mode": mode.value, "is_connection_mode_chosen": order.connection_mode is mode}
 
 
-def _describe_client_actions(system: System, result: LoadResult) -> dict[str, Any]:
+def _describe_client_actions(system: System, result: LoadResult) -> RunPlan:
     """Return the `run.json` fields about what the client did without being asked."""
     stats = result.fared
     handshakes = [record.excused for record in result.records if record.new_connection]
-    fields = {
+    fields: RunPlan = {
         "connections": stats.opened,
         "handshake": median_low(handshakes) if handshakes else 0,
         "repeated": stats.repeated,
         "redirected": stats.redirected,
         "affinity_cookie": find_affinity_cookie(system.session.list_cookie_names(system.tables.put)),
     }
-    return {name: value for name, value in fields.items() if value}
+    return cast("RunPlan", {name: value for name, value in fields.items() if value})
 
 
-def _measure_length(model: ClosedModel | OpenModel, result: LoadResult) -> dict[str, Any]:
+def _measure_length(model: ClosedModel | OpenModel, result: LoadResult) -> RunPlan:
     """Return the `run.json` fields that replace the upper bound of a load that ran until it was stopped."""
     if isinstance(model, OpenModel):
         return {"planned": len(result.records), "duration": round((result.ended - result.started) / 1e6, 1)}

@@ -38,6 +38,7 @@ from experimento.journal.workers import collect_versions, select_current_workers
 from experimento.output.progress import ProgressBar
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
+from experimento.runs.models import RunPlan
 from experimento.runs.records import Record, UnreadableRun
 from experimento.runs.trails import EndBounds, Trail
 from experimento.sources.effects import Effects, WitnessReader
@@ -71,20 +72,22 @@ class ApplicationEvidence:
     has_baseline: bool = False  # the witnesses have confirmed an earlier request like those that are asked about
     watch: WitnessWatch | None = None  # it has read the witnesses since before the load
 
-    def told(self) -> dict[str, Any]:
+    def told(self) -> RunPlan:
         """Return the `run.json` fields that describe the system."""
         tables = self.system.tables
-        return {
+        fields: RunPlan = {
             "experiment": tables.name,
             "request": self.system.asked,
             "system_options": self.system.list_options(),
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
             "made_with": provenance.describe_load_generator(),
-            **({"status_only": True} if self.system.checks_status_only else {}),
         }
+        if self.system.checks_status_only:
+            fields["status_only"] = True
+        return fields
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
+    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
         """Wait up to `longest` seconds for the requests to finish, then write their trails and reconciliation.
 
         Returns further `run.json` fields, including the hops (inferred if the file declares none). On failure, records
@@ -107,7 +110,7 @@ class ApplicationEvidence:
             records.write_document(folder / run_folder.RECONCILIATION, document)
             raise
 
-    def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> dict[str, Any]:
+    def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> RunPlan:
         deadline = time.monotonic() + longest
         waits_for_witnesses = not has_journals(self.system)
         with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
@@ -151,7 +154,7 @@ class ApplicationEvidence:
                 self._wait_for_late_effects(requests, records.read_plan(folder).get("requirements", ()), deadline)
         document = self._reconcile_account(account, names, ids, list(tasks), requests)
         records.write_document(folder / run_folder.RECONCILIATION, document)
-        fields = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
+        fields: RunPlan = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
         if watch:
             fields |= watch.describe_timing()
         if independent := self._list_independent_tasks(account):

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from rich.console import Console
 
 from comun.config.settings import Settings
 from experimento.runs.events import Event
+from experimento.runs.models import RunPlan
 from experimento.stats.requirements import Requirement
 from experimento.system.evidence.suite_evidence import SuiteEvidence
 from experimento.system.reading import System
@@ -19,10 +20,10 @@ if TYPE_CHECKING:
 class EvidenceSource(Protocol):
     """Server-side evidence that complements the client's records."""
 
-    def told(self) -> dict[str, Any]:
+    def told(self) -> RunPlan:
         """Return the `run.json` fields that describe the system."""
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
+    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
         """Wait up to `longest` seconds for the requests to finish and write their outcomes to `folder`.
 
         Returns further `run.json` fields.

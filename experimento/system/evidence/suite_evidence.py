@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 from urllib.parse import parse_qs, urlsplit
 
 from rich.console import Console
@@ -30,7 +30,7 @@ from experimento.reconciliation import verify
 from experimento.reconciliation.told_answers import apply_told_answers, read_stored_statuses
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event, EventKind
-from experimento.runs.models import Reconciliation
+from experimento.runs.models import Provenance, Reconciliation, RunPlan
 from experimento.runs.records import Record
 from experimento.supervision import event_log, external_workers, provenance, running
 from experimento.supervision.loaded_code import describe_loaded_code
@@ -66,11 +66,11 @@ class SuiteEvidence:
             return api
         return replace(api, token=self.put.token or api.token, verify=not self.put.insecure)
 
-    def told(self) -> dict[str, Any]:
+    def told(self) -> RunPlan:
         """Return the `run.json` fields that describe the system."""
         return {"deadline": self.settings.check_deadline, "made_with": self._collect_provenance()}
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> dict[str, Any]:
+    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
         """Wait up to `longest` seconds for in-flight checks, then write their trails and reconciliation.
 
         Returns further `run.json` fields. Raises SuiteNotLocal if neither the ledger nor the monitor has the answers,
@@ -79,7 +79,7 @@ class SuiteEvidence:
         end = time.monotonic() + longest
         watch = WorkerWatch(self._read_worker_state, self.settings.check_deadline)
 
-        def ask_monitor(why: str) -> dict[str, Any]:
+        def ask_monitor(why: str) -> RunPlan:
             time_left = end - time.monotonic()
             return self._ask_monitor(folder, ids, why, longest=time_left, console=console, watch=watch)
 
@@ -104,7 +104,7 @@ class SuiteEvidence:
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
         return {"interrupted": interrupted, "deadline": watch.deadline, **self._describe_receptor()}
 
-    def find_problems(self, folder: Path, requests: Sequence[Record]) -> dict[str, Any]:
+    def find_problems(self, folder: Path, requests: Sequence[Record]) -> RunPlan:
         """Return the `run.json` fields about the parts of the suite that failed in a load, or are not running."""
         suite = running.find(self.settings)
         is_supervised = self._is_supervised(suite)
@@ -129,7 +129,7 @@ class SuiteEvidence:
         # A broken hook also fails the request for the state.
         return {"problems": describe_problems(local_consumers, local_errors)} if local_errors else {}
 
-    def find_surplus_checks(self, requests: Sequence[Record]) -> dict[str, Any]:
+    def find_surplus_checks(self, requests: Sequence[Record]) -> RunPlan:
         """Return the `run.json` field that says how many more checks than requests there were; nothing if none."""
         last_id = next((request.id for request in reversed(requests) if request.id), None)
         if last_id is None:
@@ -183,7 +183,7 @@ class SuiteEvidence:
 
     def _ask_monitor(
         self, folder: Path, ids: Sequence[str], why: str, *, longest: float, console: Console, watch: WorkerWatch
-    ) -> dict[str, Any]:
+    ) -> RunPlan:
         """Gather the evidence from the monitor. `why` says why the ledger cannot be used."""
         if not ids:
             raise SuiteNotLocal(why)
@@ -310,9 +310,9 @@ class SuiteEvidence:
                 _("el libro de registro de {folder} no conoce ninguna consulta de esta carga", folder=suite.logs_dir)
             )
 
-    def _describe_receptor(self) -> dict[str, Any]:
+    def _describe_receptor(self) -> RunPlan:
         """Return the plan's keys about the receptor, as the monitor reports it. A named target has no setting."""
-        keys: dict[str, Any] = {"receptor_availability": None}
+        keys: RunPlan = {"receptor_availability": None}
         if parse_qs(urlsplit(self.url).query).get("target", [DEFAULT]) != [DEFAULT]:
             return keys
         if is_local_url(self.url) and (edited_files := self._list_running_edits()):
@@ -353,7 +353,7 @@ class SuiteEvidence:
             return [edit["file"] for edit in code["edits"] if can_change_answers(edit["file"])]
         return [name for name in list_edited_files() if not external_workers.was_saved_after_start(suite, name)]
 
-    def _collect_provenance(self) -> dict[str, Any]:
+    def _collect_provenance(self) -> Provenance:
         """Return the run's provenance: the suite's as its supervisor recorded it, or else only the generator's.
 
         The machine and clock details are always the generator's. Unknown fields are omitted.
@@ -370,10 +370,8 @@ class SuiteEvidence:
                 made_with["settings"] = {**made_with["settings"], "RECEPTOR_MODEL": choice.shown}
                 if "python:" in choice.shown:  # the supervisor did not see this function being loaded
                     made_with.pop("named_files", None)
-        return {
-            **made_with,
-            "versions": {**made_with["versions"], "broker": provenance.read_broker_version(suite.broker_url)},
-        }
+        made_with["versions"] = {**made_with["versions"], "broker": provenance.read_broker_version(suite.broker_url)}
+        return cast("Provenance", made_with)  # the supervisor's part was read from its own file
 
 
 def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]:

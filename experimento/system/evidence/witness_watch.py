@@ -6,7 +6,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, Self
+from typing import NamedTuple, Self
 
 from comun.errors import SuiteError
 from comun.i18n.language import _
@@ -19,6 +19,7 @@ from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.reader import Journals
 from experimento.output.terminal import echo
 from experimento.runs.latency import END_TO_END
+from experimento.runs.models import RunPlan
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.trails import EndBounds
 from experimento.sources.command import TIMEOUT
@@ -345,7 +346,9 @@ class WitnessWatch:
             ends[request] = EndBounds(max(end.earliest for end in bounds), max(end.latest for end in bounds))
         return ends
 
-    def describe_timing(self) -> dict[str, Any]:
+    def describe_timing(self) -> RunPlan:
         """Return the fields of `run.json`."""
-        buffered = [poller.witness.title for poller in self._pollers if poller.sightings.may_be_buffered]
-        return {"timed_by_witness": True, **({"buffered_witnesses": buffered} if buffered else {})}
+        fields: RunPlan = {"timed_by_witness": True}
+        if buffered := [poller.witness.title for poller in self._pollers if poller.sightings.may_be_buffered]:
+            fields["buffered_witnesses"] = buffered
+        return fields
