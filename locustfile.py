@@ -50,7 +50,7 @@ from experimento.system.reading import System
 from experimento.system.request.answers import Answer, read_answer
 from experimento.system.suite import load_suite_system
 from experimento.workload.client import classify_error
-from experimento.workload.run import get_settle_timeout, reconcile_run
+from experimento.workload.run import choose_settle_limits, reconcile_run
 
 language.start([])  # use the environment's language; the imports below translate texts at import time
 
@@ -194,9 +194,11 @@ def stop(environment: Environment, **__: Any) -> None:
     options.run_folder = ""  # the next test started from the web UI gets a new folder
     try:
         settings = Settings.load()
-        evidence = make_evidence(load_suite_system(settings, environment.host), settings)
+        system = load_suite_system(settings, environment.host)
+        evidence = make_evidence(system, settings)
+        settle = choose_settle_limits(system, settings)
         completed = records.read_records(folder)  # of every worker
-        reconcile_run(folder, plan, completed, evidence, make_console(), longest=get_settle_timeout(settings))
+        reconcile_run(folder, plan, completed, evidence, make_console(), settle=settle)
         summary = judge_folder(folder, ())
     except AccessDenied as exc:
         click.echo(str(exc), err=True)

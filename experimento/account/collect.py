@@ -29,6 +29,7 @@ from experimento.journal.tasks import Stage, Task, find_request
 from experimento.journal.uncommitted import read_publications
 from experimento.journal.worker_records import Liveness, is_running, read_beats, read_workers
 from experimento.journal.workers import Worker
+from experimento.runs.settling import Gain, SettleLimits, SettleTimer
 from experimento.sources.effects import WitnessReader
 
 _POLL_INTERVAL = 3.0  # seconds between polls: longer than a starved worker needs to record a message that it took
@@ -65,6 +66,7 @@ def wait_for_account(
     reading: Callable[[int], object] = lambda _read: None,
     waiting: Callable[[Account], object] = lambda _account: None,
     is_stopped: Callable[[], bool] = lambda: False,
+    timer: SettleTimer | None = None,
 ) -> Account:
     """Poll until the account is stable, and return it.
 
@@ -72,11 +74,12 @@ def wait_for_account(
     appears lost only in the last snapshot counts as under way.
 
     `reading` receives the number of bytes read, and `waiting` each provisional account. `is_stopped` ends the wait
-    early. Raises ConfigurationError and OSError. Raises StoreUnavailable if the broker or a witness is unreachable at
-    the first poll or when the wait ends.
+    early, and a `timer` replaces the query's fixed `wait`. Raises ConfigurationError and OSError. Raises
+    StoreUnavailable if the broker or a witness is unreachable at the first poll or when the wait ends.
     """
+    timer = timer or SettleTimer(SettleLimits(asked.wait))
     with pin_segments(journals.folders):
-        return _poll_until_stable(journals, asked, reading, waiting, is_stopped)
+        return _poll_until_stable(journals, asked, reading, waiting, is_stopped, timer=timer)
 
 
 def _poll_until_stable(
@@ -85,27 +88,32 @@ def _poll_until_stable(
     on_read: Callable[[int], object],
     on_wait: Callable[[Account], object],
     is_stopped: Callable[[], bool],
+    *,
+    timer: SettleTimer,
 ) -> Account:
-    deadline = time.monotonic() + query.wait
     previous_tasks: Mapping[str, str] | None = None  # doubtful request → its task
     has_repeated = False  # whether the extra snapshot for missing times was taken
     report_polls = 0
     while True:
-        has_time = time.monotonic() < deadline  # before the snapshot: a slow witness must not use up the wait
+        had_time = not timer.is_over  # before the snapshot: a slow witness must not use up the wait
         try:
             account = take_account(journals, query, on_read)
         except StoreUnavailable, ConfigurationError:
-            if previous_tasks is None or time.monotonic() >= deadline or is_stopped():
+            if previous_tasks is None or timer.is_over or is_stopped():
                 raise  # a failure of the first poll suggests a wrong address
             time.sleep(_POLL_INTERVAL)
             continue
+        _note_gains(timer, account)
+        has_time = had_time or not timer.is_over
         doubtful = account.of(Outcome.LOST, Outcome.INCOMPLETE)
         has_unrecorded = any(not ending.task for ending in doubtful.values())  # it may still arrive
         # A request that is doubtful at another task than before has moved on.
         stuck_ids = {
             name for name, ending in doubtful.items() if previous_tasks and previous_tasks.get(name) == ending.task
         }
-        is_moving = len(stuck_ids) < len(doubtful) or bool(account.of(Outcome.UNDER_WAY))
+        # A witness may lag behind the journals. While it clears some doubts, it may clear the others.
+        is_clearing = bool(doubtful) and any(name not in doubtful for name in previous_tasks or ())
+        is_moving = len(stuck_ids) < len(doubtful) or is_clearing or bool(account.of(Outcome.UNDER_WAY))
         should_wait = has_time and not is_stopped() and (has_unrecorded or is_moving)
         if not should_wait and not is_stopped() and report_polls < _REPORT_POLLS and _awaits_worker_report(account):
             report_polls += 1
@@ -118,6 +126,15 @@ def _poll_until_stable(
         previous_tasks = {name: ending.task for name, ending in doubtful.items()}
         on_wait(account)
         time.sleep(_POLL_INTERVAL)
+
+
+def _note_gains(timer: SettleTimer, account: Account) -> None:
+    """Count finished tasks too: in one queue, a burst's first tasks all run before any request ends."""
+    timer.note(Gain.ENDS, len(account.endings) - account.count(Outcome.UNDER_WAY, Outcome.LOST, Outcome.INCOMPLETE))
+    under_way = account.of(Outcome.UNDER_WAY)
+    tasks = account.sample
+    finished = (task_id for task_id, task in tasks.items() if task.finished)
+    timer.note(Gain.STEPS, sum(find_request(task_id, tasks) in under_way for task_id in finished))
 
 
 def _awaits_worker_report(account: Account) -> bool:

@@ -93,7 +93,7 @@ class AvailabilityTest:
             system=system_options.choose_system(self.described, self.url, settings),
             model=ClosedModel(self.threads, self.requests, self.pause, self.lockstep),
             timeout=self.timeout,
-            settle=self.described.defaults()["settle"] if self.described else None,
+            settle=self.described.tables.load.settle if self.described else None,
             requirements=requirements,
             outage=self.outage,
         )

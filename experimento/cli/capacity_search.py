@@ -104,6 +104,7 @@ def run_search(
             requirements=required,
             outage=outage,
             connection_mode=connection_mode,
+            waits_for_backlog=False,  # a probe that leaves a backlog has already failed
         )
 
     console = make_console()

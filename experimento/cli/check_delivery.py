@@ -31,6 +31,7 @@ from experimento.journal.worker_records import read_beats
 from experimento.reports import account as render
 from experimento.runs import trails
 from experimento.runs.records import Record
+from experimento.runs.settling import SettleLimits, SettleTimer
 from experimento.stats.formatting import format_duration
 from experimento.supervision import running
 from experimento.supervision.external_workers import read_consumers, read_errors, read_services
@@ -53,7 +54,7 @@ def follow_in_ledger(system: System, settings: Settings, record: Record, wait: f
     ):
         yield False, problem
     try:
-        wait_for_delivery(running_suite, ids, longest=wait, console=Console(quiet=True))
+        wait_for_delivery(running_suite, ids, timer=SettleTimer(SettleLimits(wait)), console=Console(quiet=True))
         trail = next(iter(trails.read_ledger_trails(running_suite.logs_dir, ids).values()), None)
     except SuiteError as exc:
         yield False, f"[[witness]] {system.tables.witness[0].title}: {exc}"

@@ -174,7 +174,6 @@ class System:
             load["replay"] = (
                 replay if os.path.lexists(replay) and not os.path.lexists(beside_file) else str(beside_file)
             )
-        load.setdefault("settle", max(60.0, require.deadline))
         from_require = {"texts": declared or None, "outage": require.outage, "target": next(iter(shares), None)}
         return {**load, **{name: value for name, value in from_require.items() if value is not None}}
 

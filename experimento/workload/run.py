@@ -36,6 +36,7 @@ from experimento.runs.edits import warn_of_edits_during_load
 from experimento.runs.models import GeneratorHealth, RunPlan
 from experimento.runs.records import ConnectionMode, Record, RequestOutcome
 from experimento.runs.run_folder import RECONCILIATION
+from experimento.runs.settling import LONGEST_WAIT, USUAL_WAIT, SettleLimits
 from experimento.runs.trails import LedgerUnreadable
 from experimento.stats.metrics import MetricKind
 from experimento.stats.outage import DeclaredOutage, count_affected_requests
@@ -63,7 +64,7 @@ class RunSpec:
     system: System
     model: ClosedModel | OpenModel
     timeout: float  # seconds
-    settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `get_settle_timeout`
+    settle: float | None = None  # maximum seconds to wait for in-flight requests; None: `choose_settle_limits`
     requirements: tuple[Requirement, ...] = ()  # empty: the default ones that can be judged
     outage: DeclaredOutage | None = None  # the longest outage that the verdict must allow for
     until_decided: float | None = None  # target for the sequential test; None: send every request
@@ -72,6 +73,7 @@ class RunSpec:
     until_stopped: bool = False  # the load ends when its folder has a stop file; the model only sets an upper bound
     connection_mode: ConnectionMode | None = None  # None: the default of `LoadGenerator`
     is_from_panel: bool = False
+    waits_for_backlog: bool = True  # without `settle`, the wait goes on while the work advances
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,14 +147,20 @@ class PreparedRun:
         if stop_file is not None:
             stop_file.unlink(missing_ok=True)
             plan |= _measure_length(order.model, result)
-        longest = get_settle_timeout(self._settings) if order.settle is None else order.settle
-        reconcile_run(folder, plan, result.records, evidence, self._console, longest=longest)
+        waits_for_backlog = order.waits_for_backlog and not result.interrupted
+        settle = choose_settle_limits(order.system, self._settings, order.settle, waits_for_backlog=waits_for_backlog)
+        reconcile_run(folder, plan, result.records, evidence, self._console, settle=settle)
         return result
 
 
-def get_settle_timeout(settings: Settings) -> float:
-    """Return the default seconds to wait for in-flight requests: at least 60, and at least the check deadline."""
-    return max(60.0, settings.check_deadline)
+def choose_settle_limits(
+    system: System, settings: Settings, chosen: float | None = None, *, waits_for_backlog: bool = True
+) -> SettleLimits:
+    """Return how long to wait for in-flight requests: the seconds that the user has `chosen`, or else the defaults."""
+    if chosen is not None:
+        return SettleLimits(chosen)
+    usual = max(USUAL_WAIT, system.tables.require.deadline, settings.check_deadline if system.is_suite else 0)
+    return SettleLimits(usual, LONGEST_WAIT if waits_for_backlog else usual)
 
 
 def reconcile_run(
@@ -162,11 +170,11 @@ def reconcile_run(
     evidence: EvidenceSource,
     console: Console,
     *,
-    longest: float,
+    settle: SettleLimits,
 ) -> None:
     """Reconcile the `completed` requests with the system's evidence, and write the results.
 
-    Waits at most `longest` seconds for in-flight requests. Any load generator may have written those records to
+    Waits for in-flight requests as long as `settle` allows. Any load generator may have written those records to
     the folder. Raises AccessDenied.
     """
     plan |= evidence.told()
@@ -186,7 +194,7 @@ def reconcile_run(
             raise ConfigurationError(missing_ids)
         if len(ids) < len(accepted):
             plan["warnings"].append(missing_ids)
-        plan_updates = evidence.gather(folder, ids, longest=longest, console=console)
+        plan_updates = evidence.gather(folder, ids, settle=settle, console=console)
         if declared := [hop for hop in plan.get("hops", ()) if hop not in plan_updates.get("hops", plan["hops"])]:
             plan["declared_hops"] = declared
         plan_updates["interrupted"] = plan["interrupted"] or plan_updates.get("interrupted", False)

@@ -67,7 +67,10 @@ timeout = localized.option(
 settle = localized.option(
     "--settle",
     type=Seconds(0, 3_600),
-    help=N_("Espera máxima a las peticiones en curso tras la carga; por omisión, 60s o CHECK_DEADLINE si es mayor."),
+    help=N_(
+        "Espera máxima a las peticiones en curso tras la carga. Por omisión, 60s o el plazo si es mayor; salvo en "
+        "capacity, hasta 10min mientras el trabajo avance."
+    ),
 )
 runs = partial(
     localized.option,

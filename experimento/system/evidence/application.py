@@ -14,7 +14,6 @@ from rich.console import Console
 
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.figures import count
 from comun.i18n.language import _, get_text, joined
 from comun.inputs.id_spelling import canonical
 from comun.messages import Status
@@ -35,11 +34,11 @@ from experimento.journal.reader import Journals
 from experimento.journal.tasks import Task, find_request
 from experimento.journal.worker_records import read_beats
 from experimento.journal.workers import collect_versions, select_current_workers
-from experimento.output.progress import ProgressBar
 from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event
 from experimento.runs.models import RunPlan
 from experimento.runs.records import Record, UnreadableRun
+from experimento.runs.settling import Gain, SettleBar, SettleLimits, SettleTimer
 from experimento.runs.trails import EndBounds, Trail
 from experimento.sources.effects import Effects, WitnessReader
 from experimento.supervision import event_log, fault_history, provenance
@@ -87,8 +86,8 @@ class ApplicationEvidence:
             fields["status_only"] = True
         return fields
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
-        """Wait up to `longest` seconds for the requests to finish, then write their trails and reconciliation.
+    def gather(self, folder: Path, ids: Sequence[str], *, settle: SettleLimits, console: Console) -> RunPlan:
+        """Wait for the requests as long as `settle` allows, then write their trails and reconciliation.
 
         Returns further `run.json` fields, including the hops (inferred if the file declares none). On failure, records
         every request as unknown and raises ConfigurationError or StoreUnavailable.
@@ -99,10 +98,10 @@ class ApplicationEvidence:
             plan = records.read_plan(folder)
             self.started = plan.get("started", 0) / 1e6
             if self.watch and plan.get("interrupted"):  # a dead worker would keep the user waiting
-                longest = min(longest, _WAIT_AFTER_INTERRUPT)
+                settle = SettleLimits(min(settle.usual, _WAIT_AFTER_INTERRUPT))
                 self.watch.cut_short()
         try:
-            return self._gather(folder, ids, longest, console)
+            return self._gather(folder, ids, SettleTimer(settle), console)
         except (ConfigurationError, StoreUnavailable) as exc:
             unknown = dict.fromkeys(ids, Trail(None, (None,) * len(self.system.hops)))
             trails.write_trails(folder, unknown)
@@ -110,24 +109,21 @@ class ApplicationEvidence:
             records.write_document(folder / run_folder.RECONCILIATION, document)
             raise
 
-    def _gather(self, folder: Path, ids: Sequence[str], longest: float, console: Console) -> RunPlan:
-        deadline = time.monotonic() + longest
+    def _gather(self, folder: Path, ids: Sequence[str], timer: SettleTimer, console: Console) -> RunPlan:
         waits_for_witnesses = not has_journals(self.system)
-        with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), len(ids)) as bar:
-
-            def show_pending(pending: int) -> None:
-                bar.update(len(ids) - pending, _("{n} en curso", n=count(pending)))
+        with Interrupt() as interrupt, SettleBar(console, len(ids), timer, folder) as bar:
 
             def show_progress(account: Account) -> None:
-                show_pending(len(account.of(Outcome.UNDER_WAY)))
+                bar.show_pending(len(account.of(Outcome.UNDER_WAY)))
 
             if self.watch and waits_for_witnesses:
-                self.watch.wait_for_work(longest, show_pending, lambda: interrupt.asked)
+                self.watch.wait_for_work(timer, bar.show_pending, lambda: interrupt.asked)
                 if interrupt.asked:
                     self.watch.cut_short()
-            names = self.known_as(ids, max(0.0, deadline - time.monotonic()), lambda: interrupt.asked)
-            wait = max(0.0, deadline - time.monotonic())
-            account = self.account(names.values(), wait, waiting=show_progress, is_stopped=lambda: interrupt.asked)
+            names = self._wait_for_names(ids, timer, lambda: interrupt.asked, bar.show_pending)
+            account = self.account(
+                names.values(), 0, timer=timer, waiting=show_progress, is_stopped=lambda: interrupt.asked
+            )
             show_progress(account)
         if self.system.tables.app and not self.system.tables.witness:
             Journals(self.system.journals).check()
@@ -151,7 +147,7 @@ class ApplicationEvidence:
         with suppress(UnreadableRun):
             requests = records.read_records(folder)
             if not interrupt.asked:
-                self._wait_for_late_effects(requests, records.read_plan(folder).get("requirements", ()), deadline)
+                self._wait_for_late_effects(requests, records.read_plan(folder).get("requirements", ()), timer)
         document = self._reconcile_account(account, names, ids, list(tasks), requests)
         records.write_document(folder / run_folder.RECONCILIATION, document)
         fields: RunPlan = {"interrupted": interrupt.asked and bool(account.of(Outcome.UNDER_WAY)), "hops": hops}
@@ -166,11 +162,11 @@ class ApplicationEvidence:
             }
         return fields
 
-    def account(self, accepted: Collection[str], wait: float, **callbacks: Any) -> Account:
-        """Account for these requests. Raises ConfigurationError or StoreUnavailable."""
+    def account(self, accepted: Collection[str], wait: float, **options: Any) -> Account:
+        """Account for these requests, as `wait_for_account` does. Raises ConfigurationError or StoreUnavailable."""
         journals, query = self.question(accepted, wait)
         try:
-            return wait_for_account(journals, query, **callbacks)
+            return wait_for_account(journals, query, **options)
         except OSError as exc:
             raise ConfigurationError(describe_error(exc)) from exc
 
@@ -216,13 +212,23 @@ class ApplicationEvidence:
 
         Polls for up to `wait` seconds, because a task may write the mapping row later.
         """
+        return self._wait_for_names(ids, SettleTimer(SettleLimits(wait)), is_stopped, lambda _pending: None)
+
+    def _wait_for_names(
+        self,
+        ids: Sequence[str],
+        timer: SettleTimer,
+        is_stopped: Callable[[], bool],
+        show_pending: Callable[[int], None],
+    ) -> dict[str, str]:
         names: dict[str, str] = {}
         translate = sources.make_id_translator(self.system)
-        deadline = time.monotonic() + wait
         while missing := set(ids) - names.keys():
             names |= translate(missing)
-            if missing <= names.keys() or time.monotonic() >= deadline or is_stopped():
+            timer.note(Gain.NAMES, len(names))
+            if missing <= names.keys() or timer.is_over or is_stopped():
                 break
+            show_pending(len(missing - names.keys()))
             time.sleep(_POLL_INTERVAL)
         return {request: names.get(request, request) for request in ids}
 
@@ -347,18 +353,17 @@ class ApplicationEvidence:
         }
         return [task for task_id, task in tasks.items() if requests[task_id] in firsts]
 
-    def _wait_for_late_effects(self, requests: Sequence[Record], requirements: Sequence[str], end: float) -> None:
-        """Without journals, nothing shows that a refused request has no task left. Wait if a requirement needs it.
-
-        `end` is the monotonic time at which the wait for the run's evidence is over.
-        """
+    def _wait_for_late_effects(
+        self, requests: Sequence[Record], requirements: Sequence[str], timer: SettleTimer
+    ) -> None:
+        """Without journals, nothing shows that a refused request has no task left. Wait if a requirement needs it."""
         tables = self.system.tables
         times = [record.intended for record in requests if record.id and is_refusal(record, tables.request)]
         is_required = any(text.lower().startswith("unexpected") for text in requirements)
         if times and is_required and not Journals(self.system.journals).files():
             with Interrupt() as interrupt:
                 due = max(times) / 1e6 + tables.require.deadline
-                while time.time() < due and time.monotonic() < end and not interrupt.asked:
+                while time.time() < due and not timer.is_over and not interrupt.asked:
                     time.sleep(_POLL_INTERVAL)
 
     def _audit_refusals(self, requests: Sequence[Record], names: Mapping[str, str]) -> RefusalAudit:

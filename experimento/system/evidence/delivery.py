@@ -3,6 +3,7 @@
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from pathlib import Path
 from typing import Any
 
 from rich.console import Console
@@ -12,7 +13,6 @@ from comun import store
 from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import MalformedMessage, StoreUnavailable
 from comun.http.errors import HttpError
-from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.ids import requested_at
 from comun.messages import Role, Status
@@ -21,6 +21,7 @@ from comun.store.role_errors import describe_services
 from experimento.interrupt import Interrupt
 from experimento.output.progress import ProgressBar
 from experimento.runs.run_folder import FINDINGS
+from experimento.runs.settling import Gain, SettleBar, SettleTimer
 from experimento.runs.trails import Trail
 from experimento.supervision.running import Running
 from experimento.system.evidence.monitor_api import MonitorApi, MonitorState
@@ -85,29 +86,31 @@ def wait_for_checks(
     count_in_flight: Callable[[], int],
     total: int,
     *,
-    longest: float,
+    timer: SettleTimer,
     console: Console,
     watch: WorkerWatch | None,
     needs_log_manager: bool = False,
+    folder: Path | None = None,
 ) -> bool:
-    """Wait up to `longest` seconds until no check is in flight; return whether Ctrl-C cut the wait short.
+    """Wait until no check is in flight or the timer is over; return whether Ctrl-C cut the wait short.
 
-    Raises StoreUnavailable if `count_in_flight` still does at the end.
+    `folder` is that of the run, if there is one. Raises StoreUnavailable if `count_in_flight` still does at the end.
     """
-    end = time.monotonic() + longest
-    with Interrupt() as interrupt, ProgressBar(console, _("Entrega"), total) as bar:
+    with Interrupt() as interrupt, SettleBar(console, total, timer, folder) as bar:
         while True:
             is_futile = watch is not None and (watch.is_too_late or (needs_log_manager and watch.lacks_log_manager))
-            is_over = interrupt.asked or is_futile or time.monotonic() >= end
+            is_stopped = interrupt.asked or is_futile
+            had_time = not timer.is_over
             try:
                 in_flight = count_in_flight()
-                bar.update(total - in_flight, _("{n} en curso", n=count(in_flight)))
+                timer.note(Gain.ENDS, total - in_flight)
+                bar.show_pending(in_flight)
             except StoreUnavailable as exc:
-                if is_over:
+                if is_stopped or not had_time:
                     raise
                 bar.update(0, str(exc))
                 in_flight = None
-            if is_over or in_flight == 0:
+            if is_stopped or in_flight == 0 or (not had_time and timer.is_over):
                 return interrupt.asked and in_flight != 0
             if watch is not None:
                 watch.poll(bar)
@@ -115,7 +118,13 @@ def wait_for_checks(
 
 
 def wait_for_delivery(
-    suite: Running, ids: Collection[str], *, longest: float, console: Console, watch: WorkerWatch | None = None
+    suite: Running,
+    ids: Collection[str],
+    *,
+    timer: SettleTimer,
+    console: Console,
+    watch: WorkerWatch | None = None,
+    folder: Path | None = None,
 ) -> bool:
     """Wait as `wait_for_checks` does, until none of the ids is in the outbox, which the log manager empties."""
     outbox = Outbox(store.connect(suite.store))
@@ -125,7 +134,13 @@ def wait_for_delivery(
         return len(wanted_ids.intersection(outbox.all_ids())) if outbox.size() else 0
 
     return wait_for_checks(
-        count_in_flight, len(wanted_ids), longest=longest, console=console, watch=watch, needs_log_manager=True
+        count_in_flight,
+        len(wanted_ids),
+        timer=timer,
+        console=console,
+        watch=watch,
+        needs_log_manager=True,
+        folder=folder,
     )
 
 

@@ -9,6 +9,7 @@ from rich.console import Console
 from comun.config.settings import Settings
 from experimento.runs.events import Event
 from experimento.runs.models import RunPlan
+from experimento.runs.settling import SettleLimits
 from experimento.stats.requirements import Requirement
 from experimento.system.evidence.suite_evidence import SuiteEvidence
 from experimento.system.reading import System
@@ -23,8 +24,8 @@ class EvidenceSource(Protocol):
     def told(self) -> RunPlan:
         """Return the `run.json` fields that describe the system."""
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
-        """Wait up to `longest` seconds for the requests to finish and write their outcomes to `folder`.
+    def gather(self, folder: Path, ids: Sequence[str], *, settle: SettleLimits, console: Console) -> RunPlan:
+        """Wait for the requests to finish, as long as `settle` allows, and write their outcomes to `folder`.
 
         Returns further `run.json` fields.
         """

@@ -32,6 +32,7 @@ from experimento.runs import records, run_folder, trails
 from experimento.runs.events import Event, EventKind
 from experimento.runs.models import Provenance, Reconciliation, RunPlan
 from experimento.runs.records import Record
+from experimento.runs.settling import SettleLimits, SettleTimer
 from experimento.supervision import event_log, external_workers, provenance, running
 from experimento.supervision.loaded_code import describe_loaded_code
 from experimento.supervision.running import Running
@@ -70,18 +71,17 @@ class SuiteEvidence:
         """Return the `run.json` fields that describe the system."""
         return {"deadline": self.settings.check_deadline, "made_with": self._collect_provenance()}
 
-    def gather(self, folder: Path, ids: Sequence[str], *, longest: float, console: Console) -> RunPlan:
-        """Wait up to `longest` seconds for in-flight checks, then write their trails and reconciliation.
+    def gather(self, folder: Path, ids: Sequence[str], *, settle: SettleLimits, console: Console) -> RunPlan:
+        """Wait for in-flight checks as long as `settle` allows, then write their trails and reconciliation.
 
         Returns further `run.json` fields. Raises SuiteNotLocal if neither the ledger nor the monitor has the answers,
         and LedgerUnreadable or StoreUnavailable if they fail.
         """
-        end = time.monotonic() + longest
+        timer = SettleTimer(settle)
         watch = WorkerWatch(self._read_worker_state, self.settings.check_deadline)
 
         def ask_monitor(why: str) -> RunPlan:
-            time_left = end - time.monotonic()
-            return self._ask_monitor(folder, ids, why, longest=time_left, console=console, watch=watch)
+            return self._ask_monitor(folder, ids, why, timer=timer, console=console, watch=watch)
 
         try:
             suite = self._locate()
@@ -91,7 +91,7 @@ class SuiteEvidence:
             with suppress(SuiteNotLocal):
                 return ask_monitor(doubt)
         watch.deadline = self._find_deadline()
-        interrupted = wait_for_delivery(suite, ids, longest=longest, console=console, watch=watch)
+        interrupted = wait_for_delivery(suite, ids, timer=timer, console=console, watch=watch, folder=folder)
         if not interrupted and (doubt := self._doubt_ledger(suite, ids)):
             with suppress(SuiteNotLocal):
                 return ask_monitor(doubt)
@@ -182,7 +182,7 @@ class SuiteEvidence:
         return (state and state.deadline) or self.settings.check_deadline
 
     def _ask_monitor(
-        self, folder: Path, ids: Sequence[str], why: str, *, longest: float, console: Console, watch: WorkerWatch
+        self, folder: Path, ids: Sequence[str], why: str, *, timer: SettleTimer, console: Console, watch: WorkerWatch
     ) -> RunPlan:
         """Gather the evidence from the monitor. `why` says why the ledger cannot be used."""
         if not ids:
@@ -197,7 +197,7 @@ class SuiteEvidence:
             except HttpError as exc:
                 raise SuiteNotLocal(_("{why}, y el monitor no da las respuestas ({what})", why=why, what=exc)) from exc
         results = MonitorResults(api, ids)
-        interrupted = wait_for_checks(results.poll, len(ids), longest=longest, console=console, watch=watch)
+        interrupted = wait_for_checks(results.poll, len(ids), timer=timer, console=console, watch=watch, folder=folder)
         results.read_remaining()
         forgotten = count(len(results.forgotten))
         has_lost_data = results.has_lost_data()

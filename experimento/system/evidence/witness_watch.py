@@ -3,7 +3,7 @@
 import re
 import threading
 import time
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple, Self
@@ -21,6 +21,7 @@ from experimento.output.terminal import echo
 from experimento.runs.latency import END_TO_END
 from experimento.runs.models import RunPlan
 from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.settling import Gain, SettleTimer
 from experimento.runs.trails import EndBounds
 from experimento.sources.command import TIMEOUT
 from experimento.sources.effects import Effects, EffectSource, WitnessReader
@@ -120,6 +121,7 @@ class WitnessPoller:
         self.arrivals = deque[tuple[str, int]]()  # id and intended time; append and popleft are thread-safe
         self.is_ready = threading.Event()  # the reading before the load has ended
         self.is_load_over = False
+        self.effects_seen = 0  # of this run's requests, without repeated ones
         self.refusal: SlowPattern | None = None
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self._poll, daemon=True)
@@ -131,6 +133,7 @@ class WitnessPoller:
         self._translate = sources.make_id_translator(system, during_load=True)
         self._names: dict[str, str] = {}  # request → its id in the witness, by `known_as`
         self._confirmed = set[str]()  # the ids in the witness whose work has ended
+        self._effects_by_request = Counter[str]()
         self._on_last_line: str | None = None  # the request that has ended only if an unfinished line stays as it is
         self._source = self._make_source(system)
         if isinstance(self._source, FileWitness):
@@ -255,6 +258,7 @@ class WitnessPoller:
             self._on_last_line = None
         for request, name in names.items():
             key = canonical(name)
+            self._note_effects(request, effects[key])
             if name in effects.unanswered:
                 del has_ended[request]
             elif effects[key] >= self.witness.times:
@@ -263,6 +267,12 @@ class WitnessPoller:
                 if key == effects.unfinished and effects[key] == self.witness.times:
                     self._on_last_line = request
         return has_ended
+
+    def _note_effects(self, request: str, times: int) -> None:
+        """Count each effect, so that requests with three show progress while they all get their first."""
+        if (new := min(times, self.witness.times) - self._effects_by_request[request]) > 0:
+            self._effects_by_request[request] += new
+            self.effects_seen += new
 
 
 class WitnessWatch:
@@ -299,16 +309,16 @@ class WitnessWatch:
                 poller.arrivals.append((record.id, record.intended))
 
     def wait_for_work(
-        self, longest: float, show_pending: Callable[[int], None], is_stopped: Callable[[], bool]
+        self, timer: SettleTimer, show_pending: Callable[[int], None], is_stopped: Callable[[], bool]
     ) -> None:
-        """After the load, read on until no work is pending, for up to `longest` seconds or until `is_stopped`."""
-        deadline = time.monotonic() + longest
+        """After the load, read on until no work is pending, the timer is over, or `is_stopped`."""
         for poller in self._pollers:
             poller.is_load_over = True
-        while time.monotonic() < deadline and not is_stopped():
+        while not (timer.is_over or is_stopped()):
             pending = max(poller.count_pending() for poller in self._pollers)
             if not pending:
                 break
+            timer.note(Gain.EFFECTS, sum(poller.effects_seen for poller in self._pollers))
             show_pending(pending)
             time.sleep(_PAUSE)
         self._stop()

@@ -18,6 +18,7 @@ from experimento.reports import formats
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs import records
 from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.settling import SettleLimits
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
@@ -93,7 +94,7 @@ class Application:
             self.records,
             ApplicationEvidence(read_system(file, {}.get), Settings(var_dir=self.folder)),
             Console(quiet=True),
-            longest=0,
+            settle=SettleLimits(0),
         )
         return judge_folder(self.folder / "run", [parse_requirement(text, ["pay"]) for text in texts])
 

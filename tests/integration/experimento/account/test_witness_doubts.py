@@ -27,6 +27,7 @@ from experimento.exits import Exit
 from experimento.journal.reader import Journals
 from experimento.journal.tasks import Stage
 from experimento.runs import records, run_folder
+from experimento.runs.settling import SettleLimits
 from experimento.sources.sql import SqlWitness
 from experimento.system.evidence.application import ApplicationEvidence
 from experimento.system.reading import read_system
@@ -227,7 +228,7 @@ def test_a_run_says_why_requests_are_unknown(server, tmp_path, monkeypatch):
     evidence = ApplicationEvidence(
         read_system(write_experiment(tmp_path, f"[app]\nbroker = '{server}/1'"), {}.get), Settings()
     )
-    evidence.gather(tmp_path, ["good", "waits"], longest=0, console=Console(quiet=True))
+    evidence.gather(tmp_path, ["good", "waits"], settle=SettleLimits(0), console=Console(quiet=True))
     cause, requests = records.DECODER.decode((tmp_path / run_folder.RECONCILIATION).read_text())["notes"]
     assert "en la base de datos 0, no en la 1" in cause
     assert requests.startswith("1 sin saberse: shop.pay: ")

@@ -11,6 +11,7 @@ from comun import store
 from comun.clock import Clock
 from experimento.account import tally
 from experimento.runs.records import Record, RequestOutcome
+from experimento.runs.settling import SettleLimits, SettleTimer
 from experimento.sources.lines import SlowPattern
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence import sources
@@ -82,7 +83,7 @@ def watch_jobs(system, *jobs):
 
 
 def read_final_effects(watch, system, ids):
-    watch.wait_for_work(0, lambda _pending: None, bool)
+    watch.wait_for_work(SettleTimer(SettleLimits(0)), lambda _pending: None, bool)
     (witness,) = system.tables.witness
     return watch.count_new_effects(witness, sources.make_effects_reader(witness, system.folder))(ids)
 
@@ -117,7 +118,7 @@ def test_the_work_ended_between_two_readings(tmp_path, witness, earlier, write):
         before = now()
         write(tmp_path, "2")
         after = now()
-        watch.wait_for_work(60, lambda _pending: None, bool)
+        watch.wait_for_work(SettleTimer(SettleLimits(60)), lambda _pending: None, bool)
 
         first, second = watch.bound_ends(["1", "2"]).values()
 
@@ -335,7 +336,7 @@ def test_a_slow_pattern_is_refused_by_name(tmp_path):
     system = write_system(tmp_path, "file = 'done.log'\nline = '^((a|aa)+)$'")
     with watch_jobs(system, "1") as (watch, _sightings):
         append("{}!\n")(tmp_path, "a" * 2_000)
-        watch.wait_for_work(60, lambda _pending: None, bool)
+        watch.wait_for_work(SettleTimer(SettleLimits(60)), lambda _pending: None, bool)
         with pytest.raises(SlowPattern, match=r"\[\[witness\]\] line.*a\|aa"):
             read_final_effects(watch, system, ["1"])
 

@@ -24,6 +24,7 @@ from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.journal.reader import Journals
 from experimento.runs import records
 from experimento.runs.records import Record
+from experimento.runs.settling import SettleLimits
 from experimento.sources.effects import WitnessReader
 from experimento.sources.redis import RedisWitness
 from experimento.sources.sql import SqlWitness
@@ -179,7 +180,7 @@ def test_a_run_says_which_witness_does_not_know_a_request(tmp_path: Path, monkey
     witnesses = "".join(f"[[witness]]\nname = '{name}'\nfile = '{name}'\n" for name in ("rows", "mails"))
     text = f"[put]\ncommand = 'echo {{id}}'\n[app]\nbroker = ''\njournals = 'journal'\n{witnesses}"
     ApplicationEvidence(described(tmp_path, text), Settings()).gather(
-        tmp_path, ["last"], longest=0, console=Console(quiet=True)
+        tmp_path, ["last"], settle=SettleLimits(0), console=Console(quiet=True)
     )
     lost = records.DECODER.decode((tmp_path / "reconciliation.json").read_text())["lost"]
     assert [(sample["id"], sample["witness"]) for sample in lost["samples"]] == [("last", "mails")]
@@ -201,7 +202,7 @@ def test_without_any_journal_no_request_is_called_lost(tmp_path: Path) -> None:
     """Whoever forgot to start the application with them, or named another folder, would hear of lost data."""
     evidence = ApplicationEvidence(described(tmp_path, "[put]\ncommand = 'echo {id}'\n[app]\nbroker = ''"), Settings())
     with pytest.raises(ConfigurationError, match="no hay ningún diario"):
-        evidence.gather(tmp_path, ["1"], longest=0, console=Console(quiet=True))
+        evidence.gather(tmp_path, ["1"], settle=SettleLimits(0), console=Console(quiet=True))
 
 
 def described(tmp_path: Path, put: str) -> System:

@@ -21,6 +21,7 @@ from experimento.judgement.summary import summarize
 from experimento.reports.judge_folder import judge_folder
 from experimento.runs.records import read_records
 from experimento.runs.run_folder import Run
+from experimento.runs.settling import SettleLimits
 from experimento.runs.trails import LedgerUnreadable, Trail
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.suite_evidence import SuiteNotLocal
@@ -192,7 +193,7 @@ def test_evidence_that_cannot_be_read_does_not_leave_the_client_to_decide(
 ) -> None:
     folder = write_run(replace(make_run(1000), reconciliation=None, trails={}), tmp_path / "run")
     plan = {"started": START, "interrupted": False, "warnings": []}
-    reconcile_run(folder, plan, read_records(folder), Unreadable(error), Console(quiet=True), longest=0)
+    reconcile_run(folder, plan, read_records(folder), Unreadable(error), Console(quiet=True), settle=SettleLimits(0))
     summary = judge_folder(folder, ())
     code, text = report(folder, "text")
     assert summary["exit"] == code == expected

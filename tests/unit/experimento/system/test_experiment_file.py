@@ -165,16 +165,10 @@ def test_certificates_and_replayed_runs_count_from_the_file(tmp_path: Path) -> N
 
 def test_what_a_file_says_of_the_load_goes_before_the_options_own_defaults(tmp_path: Path) -> None:
     system = read_text(tmp_path, LEAST + "[load]\nrate = '5/s'\npause = '2min'\n")
-    assert system.defaults() == {
-        "rate": "5/s",
-        "pause": 120.0,
-        "settle": 60.0,
-    }  # the usual requirements, as far as can be judged
+    assert system.defaults() == {"rate": "5/s", "pause": 120.0}  # the usual requirements, as far as can be judged
     system = read_text(tmp_path, LEAST + "[require]\nthat = ['service >= 99.9%', 'lost==0']\noutage = '5s'\n")
     told = {"texts": ("service >= 99.9%", "lost==0"), "outage": "5s", "target": "99.9%"}
-    assert system.defaults() == {**told, "settle": 60.0}
-    system = read_text(tmp_path, LEAST + "[require]\ndeadline = '5min'\n")
-    assert system.defaults()["settle"] == 300.0  # the wait covers the deadline
+    assert system.defaults() == told
 
 
 @pytest.mark.parametrize(

@@ -35,7 +35,7 @@ def test_quantities_are_read_as_in_options(load):
     defaults = load(f"{LEAST}method = 'post'\n{table}arrivals = 'Poisson'\n[require]\noutage = 20\n").defaults()
     assert defaults == {
         **{"rate": "1.1250", "threads": 1000, "pause": 0.5, "duration": 1.125, "lockstep": True},
-        **{"arrivals": "poisson", "outage": "20", "settle": 60},
+        **{"arrivals": "poisson", "outage": "20"},
     }
 
 
