@@ -29,7 +29,7 @@ from experimento.runs.events import Event, EventKind
 from experimento.runs.file_entries import read_service_commands
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.models import Provenance, RunPlan
-from experimento.runs.records import ConnectionMode, Record, RequestOutcome
+from experimento.runs.records import ERROR_STATUSES, ConnectionMode, Record, RequestOutcome, count_accepted_statuses
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
 
@@ -42,7 +42,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     "system_options",
     "hypothesis",
     "replaced_receptors",
-    "surplus_checks",
+    *("surplus_checks", "accepted_statuses"),
     *("connection_mode", "is_connection_mode_chosen"),
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
@@ -62,7 +62,7 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
     seconds = max(0, ended - started) / 1e6
     maintenance = measures.intended - measures.clock  # maintenance time before each request
     counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
-    plan: Mapping[str, Any] = run.plan
+    plan: Mapping[str, Any] = {**run.plan, "accepted_statuses": count_accepted_statuses(run.counted) or None}
     warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
     info: RunInfo = {
         "started": started,
@@ -78,7 +78,7 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
         "warnings": [
             *list_interventions(plan.get("replaced_receptors", ()), list(map(_sanitise_event, run.events))),
             *(clean(translate_stored(warning), MAX_MESSAGE_LENGTH) for warning in warnings),
-            *list_caveats(run.plan, accounting, partly_read),
+            *list_caveats(cast("RunPlan", plan), accounting, partly_read),
         ],
     }
     if may_limit_new_connections(run):
@@ -141,6 +141,10 @@ def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int 
 def list_client_caveats(plan: RunPlan) -> list[str]:
     """Return a sentence for each thing that the load did by itself, and that may have hidden a failure."""
     caveats = []
+    if statuses := plan.get("accepted_statuses"):
+        errors = ", ".join(f"{count(n)} × {code}" for code, n in statuses.items() if int(code) in ERROR_STATUSES)
+        sentence = N_("entre las {total} respuestas aceptadas hay errores, que [request] status admite: {errors}")
+        caveats.append(_(sentence, total=count(sum(statuses.values())), errors=errors))
     connections = plan.get("connections", _FEW_CONNECTIONS)
     if "experiment" in plan and plan.get("model") == "closed" and connections < _FEW_CONNECTIONS:
         caveats.append(
@@ -259,7 +263,7 @@ def _sanitise_json(value: Any) -> Any:
 
 
 def _sanitise_plan_value(value: Any) -> Any:
-    return value if isinstance(value, int | float | list) else clean(value)
+    return value if isinstance(value, int | float | list | dict) else clean(value)
 
 
 def _sanitise_event(event: Event) -> EventEntry:

@@ -176,6 +176,8 @@ class RunPlan(TypedDict, total=False):
     stalled: bool  # after the load, the suite could not answer checks until someone started one of its parts
     problems: list[Text]  # parts of the suite that were not running after the load, each with its cure
     are_problems_masked: bool  # absent in earlier releases, whose problems quote the values of exceptions
+    # Only in a summary, which derives them from the requests.
+    accepted_statuses: dict[Text, Integer]  # the accepted requests by HTTP status; absent unless one is an error
 
 
 class Sample(TypedDict, total=False):

@@ -3,6 +3,7 @@
 import json
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import contextmanager, suppress
 from datetime import datetime
@@ -33,6 +34,7 @@ RECONCILIATION = "reconciliation.json"  # the result of reconciling the run's ch
 POINTER = "folder"  # beside the runs of one fault: the file that holds the path of the latest
 FAULT_TIMES = "fault-times.json"  # only in a run with `count_by` and a single fault
 VERSION = 2  # covers all files and is stored in PLAN; version 1 has sentences instead of message codes
+ERROR_STATUSES = range(400, 600)
 DECODER = json.JSONDecoder(object_hook=stored_messages.decode)
 _ENCODER = json.JSONEncoder(ensure_ascii=False)  # `json.dumps` would make one for each record
 _LINES_PER_CHECK = 1_000  # between checks of the free memory
@@ -312,6 +314,14 @@ def refuse_if_too_large(path: Path) -> Iterator[None]:
             yield
     except TooLarge as exc:
         raise RunTooLarge(str(exc)) from exc
+
+
+def count_accepted_statuses(made: Iterable[Record]) -> dict[str, int]:
+    """Count the accepted requests by HTTP status, if `[request] status` has admitted an error; otherwise nothing."""
+    codes = Counter(record.code for record in made if record.code and record.outcome is RequestOutcome.ACCEPTED)
+    if not any(code in ERROR_STATUSES for code in codes):
+        return {}
+    return {str(code): number for code, number in codes.most_common()}
 
 
 def check_allowed(made: Iterable[Record]) -> None:
