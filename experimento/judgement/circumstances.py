@@ -32,6 +32,7 @@ from experimento.runs.models import Provenance, RunPlan
 from experimento.runs.records import ERROR_STATUSES, ConnectionMode, Record, RequestOutcome, count_accepted_statuses
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
+from experimento.stats.requirements import explain_default_deadline
 
 _SOURCES = ("supervisor", "monitor")  # of events
 _PLAN_KEYS = (  # plan keys copied to the summary
@@ -42,7 +43,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     "system_options",
     "hypothesis",
     "replaced_receptors",
-    *("surplus_checks", "accepted_statuses"),
+    *("surplus_checks", "accepted_statuses", "sufficient_deadline"),
     *("connection_mode", "is_connection_mode_chosen"),
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
@@ -102,7 +103,7 @@ def describe_events(run: Run, measures: Measures, outages: Outages) -> Events:
 
 
 def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int = 0) -> list[str]:
-    """Return a sentence for each thing that a "met" would hide.
+    """Return a sentence for each thing that a verdict would hide.
 
     Responses may have been judged only by their status, or read only in part. The suite may have logged more checks
     than the load sent requests. A task may have had no request's id, or have done the work of a refused request.
@@ -110,6 +111,8 @@ def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int 
     caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
     if partly_read:
         caveats.append(explain_partly_read(partly_read))
+    if seconds := plan.get("sufficient_deadline"):
+        caveats.append(explain_default_deadline(seconds, is_suite="experiment" not in plan))
     caveats += list_client_caveats(plan)
     caveats += map(_explain_buffered_witness, plan.get("buffered_witnesses", ()))
     if surplus := plan.get("surplus_checks"):

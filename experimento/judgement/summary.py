@@ -8,7 +8,8 @@ The schema is published as docs/schemas/summary-1.json. A breaking change requir
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import ceil, inf
 from typing import cast
 
 import numpy as np
@@ -95,6 +96,7 @@ from experimento.stats.verdict import Estimate, Verdict, estimate_rate, judge_to
 
 VERSION = formats.SUMMARY_VERSION
 _EXITS = {Verdict.MET: Exit.MET, Verdict.NOT_MET: Exit.NOT_MET, Verdict.INCONCLUSIVE: Exit.INCONCLUSIVE}
+_DEADLINE_MARGIN = 1.2  # of an advised deadline over the slowest work, since the next run will differ
 _SELF_CHECK = 0.0005  # for each bound, so that a receptor misses its own setting in one run of a thousand
 
 
@@ -137,7 +139,7 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     decision = _decide_verdict(facts)
     if facts.accounting:
         note_allowances(facts.accounting, decision.results)
-    summary = _collect_figures(facts, decision)
+    summary = _collect_figures(_note_sufficient_deadline(facts, decision), decision)
     _add_notes(summary, facts)
     _add_fault_figures(summary, facts)
     _add_incidents(summary, facts)
@@ -162,6 +164,21 @@ def _decide_verdict(facts: _Facts) -> _Decision:
         if gaps:
             verdict = Verdict.INCONCLUSIVE  # what is missing might have been a failure
     return _Decision(verdict, results, gaps)
+
+
+def _note_sufficient_deadline(facts: _Facts, decision: _Decision) -> _Facts:
+    """Add to the plan a deadline that all finished work met, if a requirement would fare better than by the default."""
+    run = facts.run
+    late_times = facts.measures.stages[END_TO_END][flag_late(facts.measures)]
+    if not (run.plan.get("is_deadline_default") and late_times.size):
+        return facts
+    seconds = ceil(_DEADLINE_MARGIN * late_times.max() / 1e6)
+    lenient = replace(run, plan={**run.plan, "deadline": seconds, "joined": inf})  # unfinished work gets no more time
+    results = _decide_verdict(replace(facts, run=lenient, measures=measure_run(lenient))).results
+    pairs = zip(decision.results, results, strict=True)
+    if all(after["verdict"] in (before["verdict"], Verdict.NOT_MET) for before, after in pairs):
+        return facts
+    return replace(facts, run=replace(run, plan={**run.plan, "sufficient_deadline": seconds}))
 
 
 def _choose_exit(facts: _Facts, verdict: Verdict) -> Exit:

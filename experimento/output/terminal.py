@@ -33,9 +33,10 @@ WIDE = 1_000  # columns when output is not a terminal, so that scripts get untru
 Paint = Callable[[str, str], str]  # (text, colour name) -> styled text
 _JUSTIFY: dict[str, Literal["left", "right", "center"]] = {"<": "left", ">": "right", "^": "center"}
 _GAP = "  "  # between the columns of a table
-# A short quotation stays on one line. So does a command at the end of a sentence, so that it can be copied.
+# A short quotation stays on one line. So do a command and a TOML line that end a sentence, so that they can be copied.
 _COMMAND = r"(?:\S*python\S* (?:-m|\S+\.py)|experimento|\S*celery -A|\S*flask --app) .*"
-_WORD = re.compile(rf"( *)((?<=: ){_COMMAND}|(?:(?<![^ (])`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
+_TOML_LINE = r'\w+ = "[^" ]*"$'
+_WORD = re.compile(rf"( *)((?<=: )(?:{_COMMAND}|{_TOML_LINE})|(?:(?<![^ (])`[^`]{{1,40}}`|«[^»]{{1,40}}»|[^ ])+)")
 _RESET = "\x1b[0m"
 _OPEN_COLOUR = re.compile(r"((?:\x1b\[[1-9]\d*m)+)[^\x1b]*$")
 _LINE_START = re.compile(r" *(?:[-✓✕≈!·│] |(?:> +)?\d+ \| )?")  # continuation lines are indented past it

@@ -132,6 +132,7 @@ class RunPlan(TypedDict, total=False):
     hypothesis: Text  # the author's own words; no verdict depends on them
     requirements: list[Text]
     deadline: Number  # seconds
+    is_deadline_default: bool  # the user could have set it, and did not
     outage: Text | None  # the longest outage that the user declared
     outage_requests: Integer | None  # that outage as a number of requests
     maintenance: Sequence[Sequence[Number]]  # start and end of each window, in seconds from the first request
@@ -178,6 +179,7 @@ class RunPlan(TypedDict, total=False):
     are_problems_masked: bool  # absent in earlier releases, whose problems quote the values of exceptions
     # Only in a summary, which derives them from the requests.
     accepted_statuses: dict[Text, Integer]  # the accepted requests by HTTP status; absent unless one is an error
+    sufficient_deadline: Integer  # seconds that all finished work met, if the default deadline spoils a verdict
 
 
 class Sample(TypedDict, total=False):

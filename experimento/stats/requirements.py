@@ -6,12 +6,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
 
-from comun.config.durations import UNITS
+from comun.config.durations import UNITS, spoken
 from comun.errors import ConfigurationError
 from comun.i18n.figures import percent
 from comun.i18n.language import _
 from comun.inputs import quantities
 from comun.installation import quote_word
+from comun.messages import DEADLINE
 from experimento.runs.latency import GET, HOPS
 from experimento.stats.metrics import Metric, MetricKind, find_metric
 
@@ -82,6 +83,17 @@ def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool =
             )
             raise ConfigurationError(message) from None
         raise
+
+
+def explain_default_deadline(sufficient: int, *, is_suite: bool) -> str:
+    """Say that the user never required the deadline, and give the line that sets it to `sufficient` seconds."""
+    return _(
+        "el plazo de {time} es solo el valor por omisión. Si el trabajo puede tardar más, este otro habría bastado "
+        "para todo el que terminó. Añada a {place}: {line}",
+        time=spoken(DEADLINE),
+        place=".env" if is_suite else "[require]",
+        line=f"CHECK_DEADLINE={sufficient}" if is_suite else f'deadline = "{sufficient}s"',
+    )
 
 
 def _suggest_requirement(text: str, hops: Collection[str]) -> str:

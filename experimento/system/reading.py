@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 _DATA = {*expansion.BODIES, ("put", "args"), ("put", "kwargs")}  # sent verbatim; only these may contain a NUL
 
+_PACKAGE = Path(__file__).resolve().parents[1]
 SUITE_FILE = Path(__file__).with_name("callcenter.toml")
 # These keys describe no other system.
 _KEYS_BESIDE_SUITE = {"version", "name", "hypothesis", "env_file", "monitor", "load", "require"}
@@ -104,6 +105,12 @@ class System:
     def timeout(self) -> float:
         """The seconds for which a request outside a load waits for its answer."""
         return self.tables.load.timeout or REQUEST_TIMEOUT
+
+    @property
+    def has_default_deadline(self) -> bool:
+        """Whether the file is the user's own, and sets no `[require] deadline`."""
+        is_shipped = self.folder.is_relative_to(_PACKAGE)  # as for `faults run --stock`
+        return not is_shipped and "deadline" not in self.tables.require.model_fields_set
 
     @property
     def checks_status_only(self) -> bool:

@@ -80,6 +80,7 @@ class ApplicationEvidence:
             "system_options": self.system.list_options(),
             "hops": self.system.hops,
             "deadline": tables.require.deadline,
+            "is_deadline_default": self.system.has_default_deadline,
             "made_with": provenance.describe_load_generator(),
         }
         if self.system.checks_status_only:

@@ -19,7 +19,7 @@ from comun.http.errors import HttpError
 from comun.i18n.figures import count
 from comun.i18n.language import _, get_text
 from comun.ledger_format import LEDGER
-from comun.messages import QUEUES, Role, Status
+from comun.messages import DEADLINE, QUEUES, Role, Status
 from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
 from comun.store.entries import DECODE_ERRORS
@@ -102,7 +102,7 @@ class SuiteEvidence:
         apply_told_answers(reconciliation, ledger_trails, self._read_told_statuses(suite, list(ledger_trails)))
         trails.write_trails(folder, ledger_trails)
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
-        return {"interrupted": interrupted, "deadline": watch.deadline, **self._describe_receptor()}
+        return {"interrupted": interrupted, **_describe_deadline(watch.deadline), **self._describe_receptor()}
 
     def find_problems(self, folder: Path, requests: Sequence[Record]) -> RunPlan:
         """Return the `run.json` fields about the parts of the suite that failed in a load, or are not running."""
@@ -216,11 +216,7 @@ class SuiteEvidence:
             reconciliation["notes"].insert(0, loss)
         trails.write_trails(folder, trails.align_clock(results.trails, records.read_records(folder)))
         records.write_document(folder / run_folder.RECONCILIATION, reconciliation)
-        return {
-            "interrupted": interrupted,
-            "deadline": watch.deadline,
-            **self._describe_receptor(),
-        }
+        return {"interrupted": interrupted, **_describe_deadline(watch.deadline), **self._describe_receptor()}
 
     def _read_worker_state(self) -> MonitorState | None:
         suite = running.find(self.settings)
@@ -372,6 +368,10 @@ class SuiteEvidence:
                     made_with.pop("named_files", None)
         made_with["versions"] = {**made_with["versions"], "broker": provenance.read_broker_version(suite.broker_url)}
         return cast("Provenance", made_with)  # the supervisor's part was read from its own file
+
+
+def _describe_deadline(seconds: float) -> RunPlan:
+    return {"deadline": seconds, "is_deadline_default": seconds == DEADLINE and not is_configured("CHECK_DEADLINE")}
 
 
 def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]:
