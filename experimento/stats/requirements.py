@@ -8,11 +8,12 @@ from difflib import get_close_matches
 
 from comun.config.durations import UNITS, spoken
 from comun.errors import ConfigurationError
-from comun.i18n.figures import percent
+from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from comun.inputs import quantities
 from comun.installation import quote_word
 from comun.messages import DEADLINE
+from experimento.limits import LEAST_REPETITIONS
 from experimento.runs.latency import GET, HOPS
 from experimento.stats.metrics import Metric, MetricKind, find_metric
 
@@ -78,35 +79,67 @@ def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool =
         return _parse_exactly(text, hops, strict=strict)
     except ConfigurationError as exc:
         if suggestion := _suggest_requirement(text, hops):
-            message = _(
-                "{error}. Escriba, por ejemplo: {requirement}", error=str(exc), requirement=quote_word(suggestion)
-            )
+            example = quote_word(suggestion.text)
+            message = _("{error}. Escriba, por ejemplo: {requirement}", error=str(exc), requirement=example)
+            if quicker := _offer_fewer_repetitions(suggestion):
+                message = f"{message}. {quicker}"
             raise ConfigurationError(message) from None
         raise
 
 
 def explain_default_deadline(sufficient: int, *, is_suite: bool) -> str:
     """Say that the user never required the deadline, and give the line that sets it to `sufficient` seconds."""
+    line = f"CHECK_DEADLINE={sufficient}" if is_suite else f'deadline = "{sufficient}s"'
     return _(
         "el plazo de {time} es solo el valor por omisión. Si el trabajo puede tardar más, este otro habría bastado "
         "para todo el que terminó. Añada a {place}: {line}",
         time=spoken(DEADLINE),
         place=".env" if is_suite else "[require]",
-        line=f"CHECK_DEADLINE={sufficient}" if is_suite else f'deadline = "{sufficient}s"',
+        line=line,
     )
 
 
-def _suggest_requirement(text: str, hops: Collection[str]) -> str:
-    """Return the valid requirement that an invalid one probably means; "" if none is close."""
-    if len(text) > _MAX_LENGTH or not (match := _LOOSE_SYNTAX(_normalise(text))):
+def _offer_fewer_repetitions(requirement: Requirement) -> str:
+    """Say how many faults prove a monitor's percentile, and what the default number can show; "" if it is enough."""
+    if requirement.metric not in (Metric.DETECTION, Metric.RECOVERY_DETECTION):
         return ""
+    from experimento.stats.intervals import count_flawless_needed  # noqa: PLC0415 numpy is slow to import
+
+    needed = count_flawless_needed(requirement.share)
+    if needed <= LEAST_REPETITIONS:
+        return ""
+    repetitions = {"needed": count(needed), "least": count(LEAST_REPETITIONS)}
+    limit = f"{quantities.spelled(round(requirement.value / 1e6, 6))}s"
+    if requirement.metric is Metric.DETECTION:
+        line = f'timeout = "{limit}"'
+        return _(
+            "Eso repite el fallo {needed} veces. Para repetirlo {least} y que ningún aviso tarde más, exija misses==0 "
+            "y, si su archivo tiene un [monitor], añádale: {line}",
+            line=line,
+            **repetitions,
+        )
+    # `misses` and `timeout` are only about failures, so a lower percentile is the only quicker test of recoveries.
+    rank = max(rank for rank in range(1, 100) if count_flawless_needed(rank / 100) <= LEAST_REPETITIONS)
+    quicker = f"{requirement.subject}_p{rank}{requirement.operator}{limit}"
+    return _(
+        "Eso repite el fallo {needed} veces. Como misses==0 no juzga las recuperaciones, para repetirlo {least} exija: "
+        "{requirement}",
+        requirement=quote_word(quicker),
+        **repetitions,
+    )
+
+
+def _suggest_requirement(text: str, hops: Collection[str]) -> Requirement | None:
+    """Return the valid requirement that an invalid one probably means; None if none is close."""
+    if len(text) > _MAX_LENGTH or not (match := _LOOSE_SYNTAX(_normalise(text))):
+        return None
     name, operator, amount = (part.strip() for part in match.groups())
     statistic = _STATISTIC.search(name)
     codes = {code: code for code in (*hops, *(metric.value for metric in Metric if metric is not Metric.HOP))}
     codes |= {synonym: metric.value for metric in Metric for synonym in metric.spec.synonyms.split()}
     bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
     if not (closest := get_close_matches(bare_name, codes, 1, 0.75)):
-        return ""
+        return None
     code = codes[closest[0]]
     metric = Metric.HOP if code in hops else find_metric(code)
     operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
@@ -114,6 +147,8 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> str:
         unit = "s" if metric.needs_fault else "ms"
         if metric.is_percentile:
             rank = (statistic[1] or ("50" if statistic[2] else "95")) if statistic else "95"
+            if metric.of_monitor and rank == "100":  # no sample proves "every time"
+                rank = "95"
             code = f"p{rank}" if code == GET else f"{code}_p{rank}"
         operators = ("<",)
         amounts = [amount if quantities.has_unit(amount) else amount + unit] if amount else ["5s"]
@@ -126,8 +161,8 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> str:
         amounts = [amount or "0"]
     for candidate in (f"{code}{sign}{value}" for sign in (operator, *operators) for value in amounts):
         with suppress(ConfigurationError):
-            return _parse_exactly(candidate, hops, strict=True).text
-    return ""
+            return _parse_exactly(candidate, hops, strict=True)
+    return None
 
 
 def _normalise(text: str) -> str:

@@ -74,7 +74,7 @@ def test_each_synonym_suggests_its_metric(metric):
     for synonym in metric.spec.synonyms.split():
         with pytest.raises(ConfigurationError) as error:
             parse_requirement(synonym + limit)
-        suggestion = str(error.value).rpartition(" ")[2].strip("'\"")
+        suggestion = str(error.value).partition("Escriba, por ejemplo: ")[2].partition(". ")[0].strip("'\"")
         assert parse_requirement(suggestion).metric is metric
 
 

@@ -1,8 +1,14 @@
+import re
+import tomllib
+
 import pytest
 
 from comun.errors import ConfigurationError
+from experimento.limits import LEAST_REPETITIONS
+from experimento.stats.intervals import count_flawless_needed
 from experimento.stats.metrics import MetricKind
 from experimento.stats.requirements import DEFAULT, parse_requirement
+from experimento.system.file.fault_tables import Monitor
 
 
 @pytest.mark.parametrize(
@@ -95,7 +101,38 @@ def test_an_invalid_requirement_is_rejected_with_the_allowed_values(text: str, s
 def test_a_near_miss_is_answered_with_the_form_to_use(text: str, suggestion: str | None) -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_requirement(text)
-    assert str(caught.value).partition("Escriba, por ejemplo: ")[2] == (f"'{suggestion}'" if suggestion else "")
+    example = str(caught.value).partition("Escriba, por ejemplo: ")[2].partition(". ")[0]
+    assert example == (f"'{suggestion}'" if suggestion else "")
+
+
+def explain_refusal(text: str) -> str:
+    with pytest.raises(ConfigurationError) as caught:
+        parse_requirement(text)
+    return str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("text", "seconds"),
+    [("detection<10s", 10), ("detection_max <= 500ms", 0.5), ("detection_p100<2min", 120), ("mttd<1125ms", 1.125)],
+)
+def test_a_detection_time_without_a_percentile_gets_both_ways_to_require_it(text: str, seconds: float) -> None:
+    message = explain_refusal(text)
+    assert re.search(r"'detection_p95<.*'\. .* 72 veces\. Para repetirlo 20 .* misses==0 .*\[monitor\]", message)
+    pasted = tomllib.loads(message.rpartition(": ")[2])
+    assert Monitor(target="shop", **pasted).timeout == seconds
+
+
+def test_a_recovery_time_gets_the_highest_percentile_that_the_default_repetitions_prove() -> None:
+    message = explain_refusal("recovery_detection<10s")
+    assert "'recovery_detection_p95<10s'. Eso repite el fallo 72 veces" in message
+    quicker = parse_requirement(message.rpartition(": ")[2].strip("'"))
+    assert (quicker.subject, quicker.value) == ("recovery_detection", 10e6)
+    assert count_flawless_needed(quicker.share) <= LEAST_REPETITIONS < count_flawless_needed(quicker.share + 0.01)
+
+
+@pytest.mark.parametrize("text", ["detection_median<5s", "end_to_end<1s", "misses=0"])
+def test_a_requirement_that_needs_no_more_repetitions_gets_no_quicker_one(text: str) -> None:
+    assert "repite" not in explain_refusal(text)
 
 
 def test_the_default_requirements_can_be_read() -> None:
