@@ -5,10 +5,12 @@ import shutil
 import signal
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
+from typing import NamedTuple
 
 from comun import files
+from comun.clock import Clock
 from comun.config.durations import spoken
 from comun.errors import SuiteError
 from comun.i18n.figures import count
@@ -27,12 +29,21 @@ from experimento.output.progress import ProgressBar, make_console
 from experimento.runs import detection, records
 from experimento.runs.fault_record import build_fault_record
 from experimento.runs.models import FaultDefinition
+from experimento.runs.settling import read_progress
 from experimento.runs.validation import make_adapter
 from experimento.supervision import fault_events, rollback
-from experimento.workload.load import MonotonicClock
 
 _OUTPUT = "output.txt"  # in the experiment's folder: what the engine and its load printed
 _PROGRESS = 1.0  # seconds between two updates of the progress bar
+
+
+class _Stage(NamedTuple):
+    """How far an experiment has got, as a progress bar shows it."""
+
+    title: str
+    done: int
+    total: int
+    text: str
 
 
 def run_fault(plan: ExperimentPlan, sandbox: Sandbox) -> FaultRun:
@@ -61,12 +72,7 @@ def _run_engine(plan: ExperimentPlan, sandbox: Sandbox) -> EngineResult:
     with (plan.folder / _OUTPUT).open("wb") as output:
         engine = start_program([*sandbox.prefix, *command], sandbox.environment, output.fileno(), KILL, [lock])
     try:
-        if plan.fault.is_own:
-            _show_own_faults(engine, plan)
-        elif plan.repeat:
-            _show_repetitions(engine, plan, plan.repeat.times)
-        while engine.poll() is None:
-            _wait_briefly(engine)
+        _show_progress(engine, plan)
     except BaseException:
         _kill_engine(engine)
         raise
@@ -101,12 +107,6 @@ def _record_fault(plan: ExperimentPlan) -> None:
     records.write_document(path, run_plan)
 
 
-def _wait_briefly(engine: subprocess.Popen[bytes]) -> None:
-    """On Windows, Ctrl-C takes effect only once a wait for a process has ended."""
-    with suppress(subprocess.TimeoutExpired):
-        engine.wait(_PROGRESS)
-
-
 def _kill_engine(engine: subprocess.Popen[bytes]) -> None:
     """Kill the engine with its load and its running `inject`. What an earlier `undo` has started keeps running."""
     if sys.platform == "win32":
@@ -117,35 +117,39 @@ def _kill_engine(engine: subprocess.Popen[bytes]) -> None:
     engine.wait()
 
 
-def _show_repetitions(engine: subprocess.Popen[bytes], plan: ExperimentPlan, planned: int) -> None:
-    """Show the progress of a repeated fault and the time left, until the engine exits."""
+def _show_progress(engine: subprocess.Popen[bytes], plan: ExperimentPlan) -> None:
+    """Show a bar for the faults that a monitor times, and one for the wait for late work, until the engine exits."""
     console = make_console()
-    now = MonotonicClock().now
-    with ProgressBar(console, _("Repeticiones"), planned) as bar:
+    with ExitStack() as stack:
+        title = bar = None
         while engine.poll() is None:
-            _wait_briefly(engine)
-            with suppress(OSError, SuiteError):  # the load has not started yet
-                observations = detection.read_observations(files.read_path(plan.pointer))
-                if observations and (finished := observations["repetitions"]):
-                    # Without a terminal each change is a new line, so the time counts down once per repetition.
-                    remaining = estimate_end(observations, plan.load) - (
-                        now() if console.is_interactive else finished[-1]["ended"]
-                    )
-                    text = _("detectadas: {n}", n=count(build_fault_record(observations).failures.seen))
-                    is_running = observations["stopped"] is None and remaining > 0
-                    time_left = _("tiempo restante: {time}", time=spoken(remaining / 1e6))
-                    bar.update(len(finished), f"{text} · {time_left}" if is_running else text)
-
-
-def _show_own_faults(engine: subprocess.Popen[bytes], plan: ExperimentPlan) -> None:
-    """Show the seconds, faults and alarms so far, until the engine exits."""
-    total = round(plan.load.seconds)
-    with ProgressBar(make_console(), _("Segundos"), total) as bar:
-        while engine.poll() is None:
-            _wait_briefly(engine)
+            with suppress(subprocess.TimeoutExpired):  # on Windows, Ctrl-C takes effect only once this wait has ended
+                engine.wait(_PROGRESS)
             with suppress(OSError, SuiteError):  # the run has not started yet
-                observations = detection.read_observations(files.read_path(plan.pointer))
-                if observations and (log := build_fault_record(observations).log):
-                    numbers = {"faults": count(len(observations["repetitions"])), "alarms": count(log.alarms)}
-                    seconds = min(total, round(log.watched / 1e6))
-                    bar.update(seconds, _("fallos: {faults} · alarmas: {alarms}", **numbers))
+                if stage := _read_stage(plan, is_live=console.is_interactive):
+                    if bar is None or stage.title != title:
+                        stack.close()
+                        title, bar = stage.title, stack.enter_context(ProgressBar(console, stage.title, stage.total))
+                    bar.update(min(stage.done, stage.total), stage.text)
+
+
+def _read_stage(plan: ExperimentPlan, *, is_live: bool) -> _Stage | None:
+    """Without a terminal that `is_live`, each change is a new line, so the time counts down once per repetition."""
+    folder = files.read_path(plan.pointer)
+    if settling := read_progress(folder):
+        return _Stage(_("Entrega"), *settling)
+    has_load_ended = records.read_plan(folder).get("ended")
+    if has_load_ended or not (plan.repeat and (observations := detection.read_observations(folder))):
+        return None
+    record = build_fault_record(observations)
+    finished = observations["repetitions"]
+    if record.log:
+        text = _("fallos: {faults} · alarmas: {alarms}", faults=count(len(finished)), alarms=count(record.log.alarms))
+        return _Stage(_("Segundos"), round(record.log.watched / 1e6), round(plan.load.seconds), text)
+    if not finished:
+        return None
+    text = _("detectadas: {n}", n=count(record.failures.seen))
+    remaining = estimate_end(observations, plan.load) - (Clock().now() if is_live else finished[-1]["ended"])
+    if observations["stopped"] is None and remaining > 0:
+        text += " · " + _("tiempo restante: {time}", time=spoken(remaining / 1e6))
+    return _Stage(_("Repeticiones"), len(finished), plan.repeat.times, text)

@@ -99,7 +99,7 @@ CASES = {  # the service, the load, the seconds without service, and the verdict
     "a cache hides the start": (down(10, after=6), {}, 4, "not_met"),
     "a cache, and then a quick failover": (down(7, after=6), {}, 1, "met"),
     "a cache, and then a pause": (down(7.5, after=6, mode="pause"), {}, 1.5, "met"),
-    "a cache, among usual errors": (down(7, after=6, usual=0.05), {}, 1, "met"),
+    "a cache, among usual errors": (down(7.2, after=6, usual=0.05), {}, 1.2, "met"),
     "the undo ends an outage that a cache delayed": (down(10.1, after=9), {}, 1.1, "inconclusive"),
     "an outage may have begun just after the last good request": (
         down(7.95, after=6),

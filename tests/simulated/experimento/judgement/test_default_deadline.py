@@ -4,10 +4,10 @@ import re
 from dataclasses import replace
 
 import pytest
+from experimento.faults.verdict_text import _list_run_caveats
 
 from comun.config.settings import Settings
 from experimento.faults.target import STOCK
-from experimento.faults.verdict_text import _list_run_caveats
 from experimento.judgement.summary import summarize
 from experimento.output.terminal import wrap
 from experimento.reports import formats

@@ -213,10 +213,10 @@ def test_a_port_that_closed_late_takes_nothing_from_a_quick_alarm():
 
 
 def test_a_drain_that_nothing_timed_does_not_count_as_masking():
-    run = load(Service(spans=((INJECTION + 9, INJECTION + 9.5),)))
-    (result,) = judge(run, "masked>=80%")["requirements"]
+    run = load(Service(spans=((INJECTION + 9, INJECTION + 9.1),)))
+    (result,) = judge(run, "masked>=85%")["requirements"]
     assert (result["verdict"], "confirm_url = " in result["reason"]) == ("inconclusive", True)
-    assert list_verdicts(note(run, "ended", "web"), "masked>=80%") == ["met"]  # it ended at once, and a cache served
+    assert list_verdicts(note(run, "ended", "web"), "masked>=85%") == ["met"]  # it ended at once, and a cache served
 
 
 @pytest.mark.parametrize(("last_working", "verdict"), [(0, "inconclusive"), (at(INJECTION + 7.9), "not_met")])
