@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from experimento.faults.verdict_text import _list_run_caveats
+from experimento.faults.report.verdict_text import _list_run_caveats
 
 from experimento.judgement.summary import summarize
 from experimento.reports import formats

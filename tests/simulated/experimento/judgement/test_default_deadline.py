@@ -4,7 +4,7 @@ import re
 from dataclasses import replace
 
 import pytest
-from experimento.faults.verdict_text import _list_run_caveats
+from experimento.faults.report.verdict_text import _list_run_caveats
 
 from comun.config.settings import Settings
 from experimento.faults.target import STOCK
