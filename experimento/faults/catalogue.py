@@ -3,11 +3,10 @@
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from functools import cache
 from typing import Any
 
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _, current
+from comun.i18n.language import N_, _
 from experimento.judgement.masking import NOTHING
 
 PROCESSES = ("api", "monitor", "platform", "callcenter", "logs")
@@ -180,35 +179,18 @@ def _iter_client_faults() -> Iterator[Fault]:
                 {"count": 500})  # fmt: skip
 
 
+def _make_baseline() -> Fault:
+    return Fault(NOTHING, _("sin fallo: la referencia"), "nothing", lasts=0)
+
+
 def _iter_suite_faults(added_processes: Iterable[str]) -> Iterator[Fault]:
-    yield Fault(NOTHING, _("sin fallo: la referencia"), "nothing", lasts=0)
+    yield _make_baseline()
     yield from _iter_process_faults((*PROCESSES, *added_processes))
     yield from _iter_broker_faults()
     yield from _iter_receptor_faults()
     yield from _iter_client_faults()
     yield from _iter_disk_and_clock_faults()
     yield from _iter_network_faults()
-
-
-@cache
-def _index_faults(_language: str) -> dict[str, Fault]:
-    return build_suite_faults(())
-
-
-class _Catalogue(Mapping[str, Fault]):
-    """The suite's faults by name. They are built on first use, because their titles are translated."""
-
-    def __getitem__(self, name: str) -> Fault:
-        return _index_faults(current())[name]
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(_index_faults(current()))
-
-    def __len__(self) -> int:
-        return len(_index_faults(current()))
-
-
-FAULTS: Mapping[str, Fault] = _Catalogue()
 
 
 def is_added_process(name: str) -> bool:
@@ -236,7 +218,7 @@ def make_own_fault(name: str, component: str, lasts: float) -> Fault:
 
 def build_application_faults(processes: Collection[str], *, has_redis: bool) -> dict[str, Fault]:
     """Return the faults for another system: those of the processes in its experiment file, and those of its Redis."""
-    faults = [FAULTS[NOTHING], *_iter_process_faults(name for name in processes if name != "broker")]
+    faults = [_make_baseline(), *_iter_process_faults(name for name in processes if name != "broker")]
     faults += _iter_deploy_faults(name for name in processes if name != "broker")
     faults += [
         fault

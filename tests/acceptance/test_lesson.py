@@ -18,10 +18,10 @@ from comun.config.receptor_model import Component
 from comun.config.settings import Settings
 from experimento.__main__ import main
 from experimento.exits import Exit
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.target import list_faults
 from tests.acceptance.conftest import ROOT, Suite
 from tests.support.call_center import ask
+from tests.support.suite_faults import FAULTS
 
 PAGES = ("experiments.md", "es/experiments.md")
 SHORT = ("--duration", "12s", "--threads", "50")  # with pauses of 1 s, still enough requests to prove 99 %

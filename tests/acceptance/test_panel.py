@@ -12,7 +12,6 @@ from playwright.sync_api import Browser, ConsoleMessage, Page, Route, expect, sy
 from comun.consumers import QueueConsumers, describe_problems
 from comun.i18n.figures import percent, round_share
 from comun.i18n.language import use_language
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.plan import FaultLoad
 from experimento.faults.report.document import render_page
 from experimento.faults.report.fault_run import FaultRun
@@ -25,6 +24,7 @@ from tests.support.browser import find_browser
 from tests.support.made_outage import Service, simulate_load
 from tests.support.made_run import make_run
 from tests.support.panel_stub import PanelStub, make_check, make_current, make_fault_run, make_target
+from tests.support.suite_faults import FAULTS
 from tests.support.waiting import missing
 from tests.support.words import spanish
 

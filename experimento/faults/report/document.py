@@ -40,11 +40,7 @@ from experimento.judgement.detection import Detection
 from experimento.judgement.masking import list_active_faults
 from experimento.judgement.measures import measure_run
 from experimento.judgement.models import Summary
-from experimento.judgement.wording import (
-    explain_assumption,
-    format_sentences,
-    format_setting,
-)
+from experimento.judgement.wording import explain_assumption, format_sentences, format_setting
 from experimento.output import markdown
 from experimento.output.document import (
     Answer,

@@ -6,9 +6,7 @@ from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import FaultResult, Phase
 from experimento.faults.report.verdict_text import STATES, get_diagnoses
 from experimento.judgement.unmeasured import mark_unmeasured
-from experimento.judgement.wording import (
-    count_partly_read,
-)
+from experimento.judgement.wording import count_partly_read
 
 _OPTIONAL_FIGURES = ("masked", "time_without_service", "detection", "count_by")  # copied from the summary
 

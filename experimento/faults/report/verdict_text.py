@@ -22,20 +22,8 @@ from experimento.judgement.detection_verdicts import advise_repetitions
 from experimento.judgement.fault_signs import UNSEEN
 from experimento.judgement.interventions import list_interventions_of
 from experimento.judgement.models import RequirementResult, Summary
-from experimento.judgement.wording import (
-    HEADLINES,
-    capitalise_first,
-    count_partly_read,
-    qualify_if_partly_read,
-)
-from experimento.output.document import (
-    Code,
-    Document,
-    Item,
-    Paragraph,
-    Tone,
-    Untrusted,
-)
+from experimento.judgement.wording import HEADLINES, capitalise_first, count_partly_read, qualify_if_partly_read
+from experimento.output.document import Code, Document, Item, Paragraph, Tone, Untrusted
 from experimento.reports.detection import list_measured_rows, list_outage_rows
 from experimento.reports.requirements import build_fault_requirement_item
 from experimento.reports.run_report import get_headline

@@ -3,7 +3,7 @@ import pytest
 from comun.config.receptor_model import Component, Latency, Model, compute_batch_limit, overlay_model, parse
 from comun.config.settings import Settings
 from comun.errors import ConfigurationError
-from experimento.faults.catalogue import FAULTS
+from tests.support.suite_faults import FAULTS
 
 
 @pytest.mark.parametrize(

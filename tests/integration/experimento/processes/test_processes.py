@@ -17,7 +17,6 @@ import pytest
 from comun.config.settings import Settings
 from comun.errors import SuiteError
 from experimento.faults.actions import end, inject
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.inject.sandbox import Sandbox
 from experimento.faults.plan import ExperimentPlan, FaultLoad
 from experimento.faults.runner import run_fault
@@ -26,6 +25,7 @@ from experimento.processes.pids import find_pids
 from experimento.supervision import rollback
 from experimento.system.file.fault_tables import Process
 from tests.support.forks import Fork
+from tests.support.suite_faults import FAULTS
 from tests.support.waiting import is_gone, wait_until
 
 PARENT = "import subprocess, sys; subprocess.run([sys.executable, '-c', 'import time; time.sleep(600)', sys.argv[1]])"

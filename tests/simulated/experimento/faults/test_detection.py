@@ -11,7 +11,6 @@ import pytest
 import scipy  # loads `stats` on first use
 
 from experimento.comparison.statements import state_results
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.detect.detection import estimate_end, estimate_min_seconds
 from experimento.faults.plan import FaultLoad, RepeatPlan
 from experimento.judgement.detection import describe_obstacle
@@ -26,6 +25,7 @@ from experimento.stats.verdict import mark_refuting
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run, write_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor
+from tests.support.suite_faults import FAULTS
 
 
 def summary_of(observations, *texts):

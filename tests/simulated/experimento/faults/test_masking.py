@@ -13,7 +13,6 @@ from click.testing import CliRunner
 
 from comun.messages import Status
 from experimento.cli.report import command as report_command
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.live_requests import LiveRequests
 from experimento.faults.report import document as report
 from experimento.faults.report.fault_run import FaultRun
@@ -27,6 +26,7 @@ from experimento.runs.events import Event, EventKind
 from experimento.stats.intervals import ShareSample, rise_p_value
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run, reconcile, write_run
+from tests.support.suite_faults import FAULTS
 
 RATE, CYCLE = 50, 20  # requests a second; seconds from one repetition to the next
 

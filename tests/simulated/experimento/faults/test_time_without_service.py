@@ -11,7 +11,6 @@ import pytest
 
 from comun.errors import ConfigurationError
 from comun.messages import Status
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.report import document as report
 from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
@@ -31,6 +30,7 @@ from tests.simulated.experimento.faults.test_masking import CYCLE, RATE, between
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_outage import INJECTION, Service, at, simulate_load
 from tests.support.made_run import make_run, reconcile
+from tests.support.suite_faults import FAULTS
 
 REQUIRED = "time_without_service<2s"
 

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 import pytest
-from experimento.faults.report.verdict_text import _list_run_caveats
 
+from experimento.faults.report.verdict_text import _list_run_caveats
 from experimento.judgement.summary import summarize
 from experimento.reports import formats
 from experimento.reports.run_report import list_brief_lines, render_text

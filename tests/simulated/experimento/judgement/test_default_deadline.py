@@ -4,9 +4,9 @@ import re
 from dataclasses import replace
 
 import pytest
-from experimento.faults.report.verdict_text import _list_run_caveats
 
 from comun.config.settings import Settings
+from experimento.faults.report.verdict_text import _list_run_caveats
 from experimento.faults.target import STOCK
 from experimento.judgement.summary import summarize
 from experimento.output.terminal import wrap

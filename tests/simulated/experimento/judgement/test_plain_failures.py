@@ -8,7 +8,6 @@ import pytest
 
 from benchmarks import processes
 from experimento.exits import Exit
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.report.outcome import measure_result
 from experimento.reports import formats
 from experimento.reports.run_report import list_brief_lines
@@ -20,6 +19,7 @@ from experimento.stats.verdict import Verdict, decide_verdict, judge_rate
 from tests.simulated.experimento.judgement.test_summary import judged, verdicts
 from tests.support.made_run import START, make_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor
+from tests.support.suite_faults import FAULTS
 
 
 def with_outage(size, first, length, **plan):

@@ -11,7 +11,6 @@ from comun.i18n import language
 from experimento.capacity.report import summarize_search
 from experimento.capacity.search import Capacity, LoadProbe, SearchEnd
 from experimento.comparison.two_runs import compare_two_runs
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.plan import FaultLoad
 from experimento.faults.report import document as fault_report
 from experimento.faults.report.fault_run import FaultRun
@@ -27,6 +26,7 @@ from experimento.runs.records import RequestOutcome
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run
 from tests.support.simulated_monitor import SECOND, SimulatedMonitor
+from tests.support.suite_faults import FAULTS
 
 FAULT = FAULTS["api-kill"]
 UNJUDGED = {"outcome": RequestOutcome.UNKNOWN, "code": 301, "client_limit": True}

@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from comun.errors import ConfigurationError
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.plan import FaultLoad
 from experimento.faults.report import document as fault_report
 from experimento.faults.report.fault_run import FaultRun
@@ -26,6 +25,7 @@ from experimento.system.reading import parse_system
 from experimento.system.request.answers import Answer
 from experimento.system.request.counted_value import MOST_STORED, ValueReader
 from tests.support.made_run import START, write_run
+from tests.support.suite_faults import FAULTS
 
 SECOND = 1_000_000
 SERVED = Record("id", START, START, START + 1_000, RequestOutcome.ACCEPTED, 200)

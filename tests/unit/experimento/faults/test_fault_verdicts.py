@@ -19,7 +19,7 @@ from experimento.cli import capacity, capacity_search, faults
 from experimento.cli import load as cli_load
 from experimento.exits import Exit
 from experimento.faults.actions import end, inject
-from experimento.faults.catalogue import FAULTS, build_application_faults
+from experimento.faults.catalogue import build_application_faults
 from experimento.faults.report import document as table
 from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.journal_times import find_replacement_time
@@ -35,6 +35,7 @@ from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import RunSpec
 from tests.support.made_run import START, make_run, reconcile, write_run
+from tests.support.suite_faults import FAULTS
 from tests.unit.experimento.workload.test_load_options import planned
 
 SECOND = 1_000_000

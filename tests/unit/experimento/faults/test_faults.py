@@ -18,7 +18,7 @@ from comun.ids import new_id
 from comun.messages import Status
 from experimento.cli import faults, faults_run
 from experimento.exits import Exit
-from experimento.faults.catalogue import FAULTS, Fault
+from experimento.faults.catalogue import Fault
 from experimento.faults.export import build_experiment
 from experimento.faults.inject.sandbox import Sandbox
 from experimento.faults.plan import ExperimentPlan, FaultLoad
@@ -34,6 +34,7 @@ from experimento.reports.requirements import explain_under_fault
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.run_folder import Run
 from experimento.runs.trails import Trail
+from tests.support.suite_faults import FAULTS
 from tests.support.waiting import wait_until
 
 SECOND = 1_000_000

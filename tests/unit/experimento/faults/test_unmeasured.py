@@ -14,7 +14,6 @@ from experimento.capacity.report import serialise_search
 from experimento.capacity.search import Capacity, LoadProbe
 from experimento.comparison.repetition import compare_runs
 from experimento.comparison.two_runs import compare_two_runs
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.report.document import build_row, format_summary_line
 from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.json_row import serialise_fault_run
@@ -32,6 +31,7 @@ from experimento.system.reading import read_system
 from observatorio.panel import runs as panel_runs
 from tests.support.made_run import START, make_run
 from tests.support.releases import FIXTURES, LAST
+from tests.support.suite_faults import FAULTS
 
 SCHEMAS = Path(__file__).parents[4] / "docs/schemas"
 

@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 
 from experimento.exits import Exit
-from experimento.faults.catalogue import FAULTS
 from experimento.faults.report.fault_run import FaultRun
 from experimento.faults.report.outcome import measure_result
 from experimento.faults.report.verdict_text import name_verdict
@@ -14,6 +13,7 @@ from experimento.reports.formats import render
 from experimento.reports.run_report import get_headline
 from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run, reconcile
+from tests.support.suite_faults import FAULTS
 
 
 @pytest.mark.parametrize(
