@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from experimento.faults.report.outcome import SPAN
-from experimento.judgement.fault_signs import list_signs
+from experimento.judgement.fault_signs import list_signs, was_held_longer
 from experimento.judgement.judging import judge_requirements
 from experimento.judgement.masking import select_requests
 from experimento.judgement.measures import flag_unjudged, measure_run
@@ -75,7 +75,7 @@ class LiveRequests:
             return False
         self._judged = len(self._records)
         run = self.make_run(observations=observations)
-        return any(
+        return not was_held_longer(run) and any(
             item["refutes"] and _exceeds_whole_run(item, requirement.share, progress)
             for requirement, item in zip(
                 self.requirements, judge_requirements(run, measure_run(run), None, self.requirements), strict=True

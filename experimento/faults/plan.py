@@ -101,7 +101,7 @@ class Span(NamedTuple):
     """When a fault began, or was undone. Times are microseconds since the epoch."""
 
     start: int  # of the command
-    end: int  # it had returned, or the component was first seen broken
+    end: int  # it had returned, or the component was first seen broken if that came later
     last_working: int = 0  # the component was seen working as late as this; 0: not after `start`
 
 

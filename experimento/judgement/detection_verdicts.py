@@ -22,6 +22,7 @@ from experimento.stats.metrics import Metric, MetricKind
 from experimento.stats.requirements import Requirement
 from experimento.stats.verdict import Verdict, compare_with_target
 
+_FINE_POLL = 50_000  # microseconds
 _WATCH_MARGIN = 1.3  # the number of faults in a given time varies
 _TIME_CONCLUSIONS = {
     Verdict.MET: N_("eso demuestra que avisa a tiempo al menos el {share} de las veces"),
@@ -199,7 +200,15 @@ def _judge_share(requirement: Requirement, record: FaultRecord, tested: int) -> 
         if not is_complete:
             needed = None  # the reason for the early end is what stands in the way
         elif needed is not None and certain < possible and certain < requirement.share * total:
-            needed = None  # the uncertain repetitions would never refute it
+            # The uncertain repetitions never refute it, so the certain failures must be enough.
+            can_refute = possible < requirement.share * total
+            needed = (
+                intervals.count_repetitions_needed(possible, total, requirement.share, tested) if can_refute else None
+            )
+            if needed:
+                parts.append(advise_repetitions(needed, total, record.log))
+            elif uncertain > 0 and not record.log and record.poll > max(_FINE_POLL, side.uncertainty or 0):
+                parts.append(_('para medir con más precisión, escriba en [monitor] poll = "50ms"'))
         else:
             parts.append(advise_repetitions(needed, total, record.log))
     return make_result(

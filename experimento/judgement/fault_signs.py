@@ -12,7 +12,7 @@ from math import exp
 
 import numpy as np
 
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_, _, ngettext
 from comun.stats.intervals import ALPHA
 from comun.text import clean
 from experimento.judgement.detection import HOUR, bound_false_alarm_rate
@@ -40,6 +40,7 @@ _SIGNS: Mapping[SignCode, str] = {
     "alarm": N_("el monitor avisó"),
 }
 _OF_PROCESS: Sequence[SignCode] = ("ended", "stopped", "port")
+_MOST_PORTS = 3  # that the advice names
 _SIGN_ALPHA = 0.005  # the chance that the requests seem to show an injection that broke nothing
 
 
@@ -113,11 +114,14 @@ def advise_confirmation(run: Run | None = None) -> str:
     ports = Counter(sign["detail"] for sign in (run and run.signs) or () if sign["code"] in ("closed", "closed_late"))
     if not ports:
         return _(HOW_TO_CONFIRM)
-    ((port, _times),) = ports.most_common(1)
-    advice = N_(
-        'se cerró el puerto {port}; si es el del componente, añada al [[fault]] confirm_url = "tcp://127.0.0.1:{port}"'
+    likeliest = [clean(port) for port, times in ports.most_common(_MOST_PORTS) if times == max(ports.values())]
+    lines = " / ".join(f'confirm_url = "tcp://127.0.0.1:{port}"' for port in likeliest)
+    return ngettext(
+        "se cerró un puerto; si es el del componente, añada al [[fault]] {lines}",
+        "se cerraron varios puertos; añada al [[fault]] el del componente: {lines}",
+        len(likeliest),
+        lines=lines,
     )
-    return _(advice, port=clean(port))
 
 
 def explain_unseen(run: Run | None = None) -> str:

@@ -247,7 +247,8 @@ def _weigh_signs(facts: _Facts, result: RequirementResult) -> RequirementResult:
     metric = find_metric(result["subject"])
     if result["verdict"] == Verdict.NOT_MET and not metric.of_monitor and was_held_longer(run):
         why = _("el fallo duró más que «lasts», a la espera de que terminara algún [[process]]")
-        return withhold_verdict(result, f"{drop_refutation(result)}; {why}: {advise_confirmation(run)}")
+        withheld = withhold_verdict(result, f"{drop_refutation(result)}; {why}: {advise_confirmation(run)}")
+        return {**withheld, "refutes": False}
     is_about_start = metric in (Metric.DETECTION, Metric.MISSES) and result["verdict"] == Verdict.INCONCLUSIVE
     if is_about_start and all(facts.signs) and has_vague_beginning(run):
         return {**result, "reason": f"{result['reason']}; {advise_confirmation(run)}"}

@@ -130,7 +130,7 @@ def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence
         undo_time = _find_undo_time(run, outage.fault)
         cut = [stretch for stretch in outage.stretches if stretch.noticed < undo_time < stretch.first_seen_up]
         # A cache may hide a brief fault altogether, so one that nobody noticed must have lasted too.
-        hold = undo_time - outage.fault.earliest
+        hold = undo_time - began
         is_brief = _is_within(requirement, hold) and hold < DEFAULT_HOLD
         if cut or (is_brief and not outage.is_noticed_before(undo_time, Confidence.LIKELY)):
             start = max([began, *(stretch.first_seen_down for stretch in cut)])

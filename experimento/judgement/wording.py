@@ -16,7 +16,7 @@ from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import ENDS
 from experimento.stats.formatting import format_duration as duration
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE
-from experimento.stats.metrics import Metric, MetricKind
+from experimento.stats.metrics import Metric, MetricKind, find_metric
 from experimento.stats.verdict import PLAIN_FAILURE, Verdict
 
 _MOST_FILES = 3  # edited files that a line names
@@ -351,7 +351,10 @@ def format_observed(item: RequirementResult) -> str:
     kind = MetricKind(item["kind"])
     if observed is None and not item.get("unbounded"):
         falls_on_unanswered = kind is MetricKind.TIME and item["effect"] is not None and "unmeasured" not in item
-        return _("∞, porque ese percentil cae en una petición sin respuesta válida") if falls_on_unanswered else "—"
+        why = N_("∞, porque ese percentil cae en una petición sin respuesta válida")
+        if falls_on_unanswered and find_metric(item["subject"]).of_monitor:
+            why = N_("∞, porque ese percentil cae en un aviso que no llegó")
+        return _(why) if falls_on_unanswered else "—"
     if observed is None or kind is MetricKind.TIME:
         return format_latency(observed)
     if kind is MetricKind.COUNT and item["verdict"] == Verdict.INCONCLUSIVE:  # the evidence shows only a part

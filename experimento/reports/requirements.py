@@ -1,5 +1,7 @@
 """Word a requirement and its result. The reports of a run, of its faults and of a comparison all use these words."""
 
+from math import ceil
+
 from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _
 from experimento.judgement import wording
@@ -13,7 +15,9 @@ from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric, MetricKind, find_metric
 from experimento.stats.requirements import Requirement
-from experimento.stats.verdict import Verdict
+from experimento.stats.verdict import Verdict, count_requests_needed
+
+_HOLD_MARGIN = 1.5  # of an advised `lasts`, since the next outage may be longer
 
 
 def spell_requirement(requirement: Requirement) -> str:
@@ -89,6 +93,9 @@ def explain_under_fault(item: RequirementResult, summary: Summary) -> str:
         is_decided = item["verdict"] != Verdict.INCONCLUSIVE
         if is_decided and "masked" in summary:
             return _explain_masking(item, summary)
+        if seconds := size_masking_hold(item, summary):
+            advice = N_('con más --rate, el corte afectaría a más peticiones; alargue el fallo: lasts = "{seconds}s"')
+            return f"{item['reason']}; {_(advice, seconds=seconds)}"
         if item["more"]:  # the number of further requests that would decide
             return f"{item['reason']}; {_advise_more_requests(summary)}"
     reason = item["reason"]
@@ -129,6 +136,24 @@ def _explain_masking(item: RequirementResult, summary: Summary) -> str:
         return _("{served}; sus respuestas no se compararon con las de antes", served=served)
     share = percent(item["target"])
     return _("{served}; eso demuestra que al menos el {share} de las peticiones no lo nota", served=served, share=share)
+
+
+def size_masking_hold(item: RequirementResult, summary: Summary) -> int:
+    """Return the `lasts` that proves `masked` despite an outage like this run's; 0 if more requests would do instead.
+
+    An outage of 1 s takes a hold of about 200 s to prove 95 %, at any rate.
+    """
+    plan = summary["run"]["plan"]
+    masked = summary.get("masked")
+    lacks_requests = item["verdict"] == Verdict.INCONCLUSIVE and "advice" in item
+    if not (lacks_requests and masked and "experiment" in plan):
+        return 0
+    failures = masked["total"] - (masked["good"] or 0)
+    if failures < 2 or not plan.get("rate"):
+        return 0
+    outages = max(1, masked.get("noticed", 1))
+    needed = count_requests_needed(failures, item["target"], ceil(failures / outages))
+    return ceil(_HOLD_MARGIN * needed / outages / plan["rate"])
 
 
 def _advise_more_requests(summary: Summary) -> str:

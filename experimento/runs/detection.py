@@ -128,7 +128,7 @@ class Observations(TypedDict):
 class Injection(TypedDict):
     """One injection of a fault. The run's events have its start, and the end of its undo."""
 
-    injected: Integer  # the injection returned, or its component was first seen broken
+    injected: Integer  # the injection returned, or its component was first seen broken if that came later
     last_working: NotRequired[Integer]  # as in `Sighting`; 0 or absent if that was not seen
     undoing: Integer | None  # the undo began; None if it has not
 

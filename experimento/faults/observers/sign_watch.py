@@ -126,7 +126,7 @@ class SignWatch:
                 # A paused server fails only at a timeout, but was broken by the time at which it usually answers.
                 broken = min(self._now(), looked + self._answer_time)
                 self._add(code, str(min(component.ports)) if code == "port" else component.name)
-                return Span(command.result().start, broken, last_working)
+                return Span(command.result().start, max(broken, command.result().end), last_working)
             if command.done():
                 time.sleep(_POLL)
             else:

@@ -13,6 +13,7 @@ from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASEL
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
 from experimento.limits import MOST_REPETITIONS
+from experimento.reports.requirements import size_masking_hold
 from experimento.stats.metrics import Metric, find_metric
 from experimento.stats.verdict import Verdict
 
@@ -64,7 +65,7 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
             shares = summary.get("masked", {}).get("unavailable")
             if shares and item["verdict"] == Verdict.INCONCLUSIVE:
                 yield from _size_answers(load, shares)
-            if item["more"]:
+            if item["more"] and not size_masking_hold(item, summary):
                 sent = summary["masked"]["total"]
                 injections = len(fault_run.run.injections) if fault_run.run else 1  # another run may stop after one
                 yield _size_masking(load, sent / max(1, injections), _MARGIN * (sent + item["more"]), rate * hold)

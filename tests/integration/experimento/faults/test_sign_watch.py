@@ -176,11 +176,12 @@ def test_a_fault_begins_when_its_component_has_drained(machine, evidence):
     assert machine.beginning.end > machine.beginning.last_working > machine.command.start
 
 
-def test_a_key_shows_the_beginning_of_a_fault_while_a_slow_inject_still_runs(machine, monkeypatch):
+def test_a_fault_is_not_certain_before_its_inject_returns(machine):
+    """Under `docker compose stop`, a server closes its port at once, and serves its open connections until the end."""
     top, _servers = machine.start()
     watch = machine.watch(key=f"confirm_url = 'tcp://127.0.0.1:{top.port}'")
-    machine.inject(watch, lambda: (kill(top), wait_until(lambda: watch.signs, 30)))
-    assert machine.beginning.end < machine.command.end
+    machine.inject(watch, lambda: (close_port(top), wait_until(lambda: watch.signs, 30)))
+    assert machine.beginning.end == machine.command.end
 
 
 def test_a_server_that_has_closed_its_port_may_still_serve_until_it_exits(machine):

@@ -237,7 +237,7 @@ def test_a_monitor_is_timed_from_when_the_component_was_last_seen_working(last_w
 def test_a_fault_that_was_held_beyond_its_length_refutes_nothing():
     run = load(Service(spans=((INJECTION + 6, INJECTION + 10),)))
     assert list_verdicts(run, "masked>=90%") == ["not_met"]
-    assert list_verdicts(note(run, "held_longer"), "masked>=90%") == ["inconclusive"]
+    assert judge(note(run, "held_longer"), "masked>=90%")["verdict"] == "inconclusive"
 
 
 @pytest.mark.parametrize(("failing", "verdict"), [(0, "inconclusive"), (9, "met")])
@@ -249,3 +249,8 @@ def test_injections_that_followed_a_failure_which_only_a_witness_showed_earn_not
     injections = [{"injected": start, "undoing": undo} for start, undo in periods]
     run = replace(timed, observations=None, signs=None, events=events, injections=injections)
     assert list_verdicts(run, "masked>=98%") == [verdict]
+
+
+def test_each_port_that_may_be_the_components_is_offered():
+    (gap,) = judge(note(note(load(), "closed", "4000"), "closed", "5202"), "masked>=90%")["gaps"]
+    assert gap.endswith('confirm_url = "tcp://127.0.0.1:4000" / confirm_url = "tcp://127.0.0.1:5202"')
