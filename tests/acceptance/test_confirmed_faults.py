@@ -6,7 +6,6 @@ import subprocess
 import sys
 from contextlib import suppress
 from unittest.mock import ANY
-from urllib.parse import urlsplit
 
 import psutil
 import pytest
@@ -74,7 +73,7 @@ def test_the_tutorials_recipe_kills_and_restarts_a_server_under_a_reloader(tmp_p
 
 def test_the_run_stops_at_the_first_injection_that_kills_only_the_reloader(tmp_path, payments):
     keys = {"inject": "kill -9 $(cat payments.pid); echo inject >> steps", "undo": "echo undo >> steps"}
-    code, answer = run_fault(tmp_path, payments, **keys, confirm_url=payments.replace("http", "tcp"))
+    code, answer = run_fault(tmp_path, payments, **keys, confirm_url=payments.replace("http", "tcp"), recovers=2)
     assert code == Exit.UNAVAILABLE
     assert "no rompió nada" in answer
     assert (tmp_path / "steps").read_text().split() == ["inject", "undo"]
@@ -104,7 +103,7 @@ def test_a_fault_that_nothing_showed_decides_nothing(tmp_path, payments, *, opti
     code, answer = run_fault(tmp_path, payments, *options, inject="touch broken", undo="rm broken", **keys)
     assert code == exit_code, answer
     assert f"masked>=50%: {masking}" in answer
-    assert ("nada mostró que «inject» rompiera algo: añada al [[fault]] confirm_url =" in answer) is not bool(keys)
+    assert bool(re.search("nada mostró que «inject» rompiera algo: .*confirm_url =", answer)) is not bool(keys)
     assert ("eso demuestra" in answer) is bool(keys)
     page = next(tmp_path.glob("runs/*/faults.html")).read_text()
     marks = re.findall(r'<rect class="injected" [^>]* y="(-\d+)" [^>]* height="(\d+)"', page)
@@ -116,9 +115,8 @@ def test_killing_only_the_reloader_is_no_sign_and_stops_the_repetitions(tmp_path
     code, answer = run_fault(tmp_path, payments, "--repeat", "20", inject=inject, undo="true", lasts="1s")
     assert code == Exit.INCONCLUSIVE, answer
     (summary,) = tmp_path.rglob("crash/2*/summary.json")
-    reloader = (tmp_path / "payments.pid").read_text().strip()
-    assert {sign["detail"] for sign in read_signs(summary.parent)}.isdisjoint({reloader, str(urlsplit(payments).port)})
-    # Another test's server may end at an injection, or its load delay a request. The count of three then restarts.
+    assert {sign["code"] for sign in read_signs(summary.parent)} <= {"closed", "closed_late"}
+    # Another test's load may delay a request. The count of three then restarts.
     has_stray_sign = bool(json.loads(summary.read_text())["fault_signs"])
     repetitions = "[3-9]" if has_stray_sign else "3"
     assert re.search(f"se hicieron {repetitions} de 20 repeticiones: nada mostró", answer), answer
@@ -159,4 +157,7 @@ def test_a_graceful_shutdown_does_not_count_against_the_monitor(tmp_path, key):
                 psutil.Process(int((tmp_path / "web.pid").read_text())).kill()
 
     assert code == Exit.INCONCLUSIVE, output
-    assert "no dice de qué lado del límite" in " ".join(output.split())
+    (path,) = tmp_path.rglob("stop/2*/detection.json")
+    for failure in (repetition["failure"] for repetition in json.loads(path.read_text())["repetitions"]):
+        assert failure["start"] < failure["last_working"] < failure["at"]
+        assert failure["end"] >= failure["start"] + 2_000_000  # a lower bound that the server sets

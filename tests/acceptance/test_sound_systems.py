@@ -24,6 +24,7 @@ LOAD = "load --rate 50/s --duration 8s"  # enough requests for the default requi
 SLOW_LOAD = "load --rate 10/s --duration 8s --require service>=95%"
 CLOSED_LOAD = "load --threads 20 --requests 20 --pause 100ms"
 FAULT = "faults run broken --rate 25/s --require masked>=95%"
+PROCESS = '[[process]]\nname = "first"\npid_file = "first.pid"\n'
 ID = '[request]\nid = { json = "/id" }\n'
 LOG_WITNESS = 'file = "done.log"'
 
@@ -86,7 +87,7 @@ def format_fault(inject, undo):
 
 def format_crash(port):
     restart = f"{PYTHON} {shlex.quote(sound_service.__file__)} {port} --name first >/dev/null 2>&1 &"
-    return format_fault("kill -9 $(cat first.pid)", restart)
+    return format_fault("kill -9 $(cat first.pid)", restart) + f'confirm_url = "tcp://127.0.0.1:{port}"\n'
 
 
 def assert_met(done):
@@ -205,6 +206,13 @@ def test_a_failover_from_a_killed_replica(site):
     assert_met(site.run(FAULT, format_put(gateway) + format_crash(first)))
 
 
+def test_a_brief_failover_is_repeated_until_it_is_proved(site):
+    gateway, first = start_gateway(site)
+    done = site.run(FAULT, format_put(gateway) + format_crash(first) + 'lasts = "1s"\nrecovers = "8s"\n')
+    assert_met(done)
+    assert re.search(r"was injected [2-9] times", done.stdout), done.stdout
+
+
 def test_a_failover_from_a_killed_replica_behind_a_balancer(site):
     first, second = (site.start_service(f"--name {name}") for name in ("first", "second"))
     assert_met(site.run(FAULT, format_put(site.start_balancer("http", [first, second])) + format_crash(first)))
@@ -213,13 +221,12 @@ def test_a_failover_from_a_killed_replica_behind_a_balancer(site):
 def test_a_failover_from_a_paused_replica(site):
     gateway, _first = start_gateway(site)
     fault = format_fault("kill -STOP $(cat first.pid)", "kill -CONT $(cat first.pid)")
-    assert_met(site.run(FAULT, format_put(gateway) + fault))
+    assert_met(site.run(FAULT, format_put(gateway) + fault + PROCESS))
 
 
 def test_a_failover_from_a_process_of_the_file(site):
     gateway, _first = start_gateway(site)
-    process = '[[process]]\nname = "first"\npid_file = "first.pid"\n'
-    assert_met(site.run(FAULT.replace("broken", "first-pause"), format_put(gateway) + process))
+    assert_met(site.run(FAULT.replace("broken", "first-pause"), format_put(gateway) + PROCESS))
 
 
 def test_a_failover_that_the_answers_show(site):
@@ -238,7 +245,7 @@ def test_a_failover_that_nothing_shows_is_not_refuted(site, switch):
 
     assert done.returncode in (Exit.MET, Exit.INCONCLUSIVE), done.stdout
     if done.returncode == Exit.INCONCLUSIVE:
-        assert "confirm_url" in done.stdout or "confirm_command" in done.stdout
+        assert "confirm_url" in done.stdout
 
 
 MONITORS = {

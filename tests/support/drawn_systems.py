@@ -64,7 +64,10 @@ def _format_witness(name):
 
 def _format_fault(name):
     inject, undo = FAULTS[name]
-    return f'[[fault]]\nname = "crash"\ninject = "{inject}"\nundo = "{undo}"\n'
+    evidence = '[[process]]\nname = "replica"\npid_file = "replica.pid"\n' if name == "pause" else ""
+    if name == "kill":  # nothing starts that replica again, so it cannot be a process of the file
+        evidence = 'confirm_command = "test ! -e broken"\n'
+    return f'[[fault]]\nname = "crash"\ninject = "{inject}"\nundo = "{undo}"\n{evidence}'
 
 
 def _choose_case(cases, number):
