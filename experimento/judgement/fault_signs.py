@@ -92,9 +92,10 @@ def flag_timed(run: Run) -> list[bool]:
 
 
 def has_vague_beginning(run: Run) -> bool:
-    """Return whether a confirmation key would time a fault better: a port closed late, or `inject` was slow."""
+    """Return whether the file could time a fault better: its `inject` was slow, or a port closed late."""
     is_slow = any(fault.injected - fault.earliest > INSTANT for fault in list_active_faults(run))
-    return needs_signs(run) and bool(is_slow or _find_maybe_late(run))
+    is_command = needs_signs(run) or ("fault" in run.plan and run.plan["fault"]["action"] == "command")
+    return is_command and bool(is_slow or _find_maybe_late(run))
 
 
 def was_held_longer(run: Run) -> bool:
@@ -110,7 +111,7 @@ def is_unseen(signs: Sequence[str]) -> bool:
 def advise_confirmation(run: Run | None = None) -> str:
     """Return the line of the experiment file that would show a fault and its beginning."""
     if run and not needs_signs(run):
-        return _("use un «inject» que rompa el componente al instante, o alargue «lasts»")
+        return _("use un «inject» que rompa el componente al instante, como «docker compose kill»")
     ports = Counter(sign["detail"] for sign in (run and run.signs) or () if sign["code"] in ("closed", "closed_late"))
     if not ports:
         return _(HOW_TO_CONFIRM)

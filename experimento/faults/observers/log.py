@@ -119,6 +119,7 @@ def _name_database(address: str) -> str:
 
 
 def quote_line(line: str) -> str:
+    """Return the start of a line, without colours or secrets."""
     return mask(strip_colours(line[: 100 * SHOWN]), end=SHOWN)
 
 

@@ -18,6 +18,7 @@ def is_blind(gap: Gap) -> bool:
 
 
 def describe_gap(gap: Gap) -> Obstacle:
+    """Return why a report may have been missed in a gap."""
     return {"code": "unreadable" if is_blind(gap) else "gap", "detail": mask(gap.cause)}
 
 

@@ -29,7 +29,7 @@ if port := int(sys.argv[1]):
 children = int(sys.argv[2])
 if children and all(os.fork() for _ in range(children)):
     time.sleep(600)
-print(os.getpid(), flush=True)
+os.write(1, b"%d\\n" % os.getpid())  # in one piece, since the children share the pipe
 time.sleep(600)
 """
 PROCESS = "[[process]]\nname = 'app'\npid_file = 'app.pid'\n"
@@ -50,10 +50,10 @@ class Machine:
         self.ports.add(port := free_port() if port is None else port)
         argv = [sys.executable, "-S", "-c", SERVER, str(port), str(children)]
         top = self._stack.enter_context(subprocess.Popen(argv, stdout=subprocess.PIPE))
+        self._stack.callback(top.kill)
         servers = [psutil.Process(int(top.stdout.readline())) for _ in range(children or 1)]
         for server in servers:
             self._stack.callback(lambda server=server: server.is_running() and server.kill())
-        self._stack.callback(top.kill)
         (self.folder / "app.pid").write_text(str(top.pid))
         top.port = port
         return top, servers

@@ -24,7 +24,7 @@ from tests.support.simulated_experiment import Trial, run_trial
 
 MOST_RERUNS = 3  # each follows the advice of the run before it
 QUICK_SEEDS = range(5)
-ALL_SEEDS = read_seeds("0-299")
+ALL_SEEDS = read_seeds("0-299,582,726")
 SEEDS = [seed if seed in QUICK_SEEDS else pytest.param(seed, marks=pytest.mark.extended) for seed in ALL_SEEDS]
 
 
