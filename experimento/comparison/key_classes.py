@@ -64,7 +64,9 @@ _ROWS = (
     # The experiment file, the fault or `made_with` says the same.
     (KeyClass.NONE, "run.", "url system_options status_only hops declared_hops clock_step edited_files"),
     (KeyClass.NONE, "run.", "receptor_has_outages replaced_receptors"),
+    (KeyClass.NONE, "run.", "is_deadline_default"),
     # What happened in the run.
+    (KeyClass.NONE, "run.", "accepted_statuses sufficient_deadline"),
     (KeyClass.NONE, "run.", "started ended joined interrupted abandoned recorded evidence events_from generator"),
     (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks buffered_witnesses"),
     (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie are_problems_masked"),

@@ -63,7 +63,7 @@ def list_detection_times(logs: Logs) -> list[float]:
 
 
 def list_outage_times(logs: Logs) -> list[float]:
-    """Return the time from each injection until the first good answer after the last request that it harmed."""
+    """Return the time from the first request that each injection harmed until the first good answer after the last."""
     *client_requests, _closing_probe = logs.requests  # after the load, the tool checks once that the system is back
     times = []
     for injected, repaired in logs.faults:
@@ -77,5 +77,6 @@ def list_outage_times(logs: Logs) -> list[float]:
             times.append(0)
             continue
         later = (request for request in client_requests if request.arrived >= harmed[-1].arrived)
-        times.append(min((request.ended for request in later if request.status == _OK), default=inf) - injected)
+        back = min((request.ended for request in later if request.status == _OK), default=inf)
+        times.append(back - max(injected, harmed[0].arrived))
     return times

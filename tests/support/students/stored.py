@@ -25,7 +25,7 @@ from tests.support.students.truth import Truth
 STORED_RUNS = ROOT / "tests" / "fixtures" / "students"
 STORED_PAIRS = STORED_RUNS / "pairs"
 _UNIT = 1_000  # microseconds
-_WHOLE_FIELDS = ("reconciliation", "observations", "injection", "fault_times")
+_WHOLE_FIELDS = ("reconciliation", "observations", "fault_times")
 _DETAILS = ("user", "lag", "client_limit", "value", "no_value")  # of a record
 _FAULT_FIELDS = StoredFault.__annotations__
 
@@ -103,6 +103,7 @@ def _encode_run(run):
         rows.append((id_age, record.outcome, record.code, trail.status, *delays))
     return {
         **{field: getattr(run, field) for field in _WHOLE_FIELDS},
+        "injection": run.injections[0] if run.injections else None,  # no stored run has several
         "plan": run.plan,
         "events": [event.to_line() for event in run.events],
         "gaps": _encode_gaps(record.intended for record in requests),
@@ -125,7 +126,8 @@ def _decode_run(name, document):
             trails[check_id] = Trail(status, tuple(hop_times))
     events = [Event.from_line(line) for line in document["events"]]
     whole_fields = {field: document.get(field) for field in _WHOLE_FIELDS}
-    return Run(name, requests, trails, plan=document["plan"], events=events, **whole_fields)
+    injections = [document["injection"]] if document.get("injection") else []
+    return Run(name, requests, trails, plan=document["plan"], events=events, injections=injections, **whole_fields)
 
 
 def _encode_logs(logs):
