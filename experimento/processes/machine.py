@@ -150,16 +150,20 @@ def list_listeners() -> dict[int, set[int]]:
     return listeners
 
 
-def find_servers(main: psutil.Process) -> tuple[list[psutil.Process], set[int]]:
-    """Return those of a process and its descendants that serve a port, and their ports. Raises psutil.Error.
+def find_servers(main: psutil.Process) -> list[psutil.Process]:
+    """Return those of a process and its descendants that serve a port. Raises psutil.Error.
 
     A master or a reloader that has handed its port to its children serves nobody.
     """
-    family = {process.pid: process for process in (main, *main.children(recursive=True))}
-    owners = {port: pids & family.keys() for port, pids in list_listeners().items() if pids & family.keys()}
-    listening = [family[pid] for pid in set[int]().union(*owners.values())]
+    listening = [process for process in (main, *main.children(recursive=True)) if list_ports([process])]
     masters = {process.ppid() for process in listening}
-    return [process for process in listening if process.pid not in masters], set(owners)
+    return [process for process in listening if process.pid not in masters]
+
+
+def list_ports(processes: Iterable[psutil.Process]) -> set[int]:
+    """Return the TCP ports on which these processes listen. `list_listeners` names only one of those that share one."""
+    connections: list[Any] = [connection for process in processes for connection in _list_connections(process)]
+    return {connection.laddr.port for connection in connections if connection.status == psutil.CONN_LISTEN}
 
 
 def read_status(process: psutil.Process) -> str:

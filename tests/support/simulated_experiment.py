@@ -171,6 +171,10 @@ class _Process:
     def status(self) -> str:
         return psutil.STATUS_SLEEPING
 
+    def net_connections(self, _kind: str) -> list[SimpleNamespace]:
+        ports = [port for port, pids in self.machine.list_listeners().items() if self.pid in pids]
+        return [SimpleNamespace(status=psutil.CONN_LISTEN, laddr=SimpleNamespace(port=port)) for port in ports]
+
     def ppid(self) -> int:
         return 0
 

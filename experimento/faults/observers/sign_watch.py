@@ -19,7 +19,7 @@ from experimento.faults.inject.confirmation import Confirmation
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.plan import Span
 from experimento.processes.find import is_table_running
-from experimento.processes.machine import DENIED, find_servers, list_listeners, read_status
+from experimento.processes.machine import DENIED, find_servers, list_listeners, list_ports, read_status
 from experimento.processes.pids import find_main_pids
 from experimento.processes.waiting import wait_until
 from experimento.runs.detection import Sign, SignCode
@@ -177,14 +177,17 @@ def _iter_instances(system: System, table: Process) -> Iterator[Component]:
     for pid in find_main_pids(table, system.folder, system.journals):
         with suppress(*DENIED):
             main = psutil.Process(pid)
-            servers, ports = find_servers(main)
+            servers = find_servers(main)
+            ports = list_ports(servers)
             members = main.children() if table.part == "child" else servers or [main]
-            yield Component(table.name, partial(_look_at, members, ports, is_one_enough=table.part == "child"), ports)
+            yield Component(table.name, partial(_look_at, members, servers, ports, table), ports)
 
 
-def _look_at(members: list[psutil.Process], ports: Set[int], *, is_one_enough: bool) -> SignCode | None:
+def _look_at(
+    members: list[psutil.Process], servers: list[psutil.Process], ports: Set[int], table: Process
+) -> SignCode | None:
     statuses = [read_status(member) for member in members]
     are_gone = [status in (psutil.STATUS_DEAD, psutil.STATUS_ZOMBIE, psutil.STATUS_STOPPED) for status in statuses]
-    if any(are_gone) if is_one_enough else all(are_gone):
+    if any(are_gone) if table.part == "child" else all(are_gone):
         return "stopped" if psutil.STATUS_STOPPED in statuses else "ended"
-    return "port" if ports and ports - list_listeners().keys() else None
+    return "port" if ports - list_ports(servers) else None
