@@ -5,6 +5,7 @@ from contextlib import suppress
 from types import TracebackType
 from typing import Self
 
+from comun import files
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.catalogue import LONGEST_HOLD, Fault
@@ -89,15 +90,19 @@ class ActiveFault:
             start = self.now()
             INJECTIONS[fault.action](injector, **fault.arguments)
             self._injections[-1]["injected"] = self.now()
+            self._mark_draining(is_draining=self.watch is not None)
             return Span(start, self._injections[-1]["injected"])
 
         self._injector = injector
         self._record_event(EventKind.INJECTED)
         self._injections.append({"injected": self.now(), "undoing": None})
         self._store()
-        beginning = (
-            self.watch.time_injection(run_injection, self._is_seen_by_clients) if self.watch else run_injection()
-        )
+        try:
+            beginning = (
+                self.watch.time_injection(run_injection, self._is_seen_by_clients) if self.watch else run_injection()
+            )
+        finally:
+            self._mark_draining(is_draining=False)
         self._injections[-1] |= {"injected": beginning.end, "last_working": beginning.last_working}
         self._store()
         self.early_end.start(is_over, self.now, beginning.end)
@@ -198,6 +203,16 @@ class ActiveFault:
     def _record_event(self, kind: EventKind) -> None:
         self.target.record_event(self.definition, kind)
         self._events.append(Event(kind, self.definition.name, self.now()))
+
+    def _mark_draining(self, *, is_draining: bool) -> None:
+        """Tell the engine's parent that an `undo` would come too early: it would find the port still taken."""
+        with suppress(OSError):
+            if self._load:
+                marker = self._load.folder / detection.DRAINING
+                if is_draining:
+                    files.replace(marker, "")
+                else:
+                    marker.unlink()
 
     def _store(self) -> None:
         """Write the times and the signs to the run. `detection.json` has the times of a fault that a monitor times."""

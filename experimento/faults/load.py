@@ -20,7 +20,7 @@ from experimento.faults.plan import ExperimentPlan
 from experimento.faults.target import ApplicationTarget, Target, require_application
 from experimento.processes.waiting import wait_until
 from experimento.runs import detection, records
-from experimento.runs.models import Provenance, RunPlan
+from experimento.runs.models import RunPlan
 from experimento.supervision import provenance
 from experimento.system.own_files import digest_files, leave_out_written
 
@@ -135,7 +135,7 @@ class NoLoad(Load):
             "system_options": system.list_options(),
             "hops": [],
             "requirements": list(requirements),
-            "made_with": cast("Provenance", provenance.describe_load_generator()),
+            "made_with": provenance.describe_load_generator(),
             "experiment_file": system.list_entries(settings.var_dir),
             "system_files": digest_files(system, settings),
             "started": Clock().now(),

@@ -26,6 +26,8 @@ from experimento.faults.report.fault_run import FaultRun, judge_fault
 from experimento.faults.target import find_target
 from experimento.journal.rotation import pin_segments
 from experimento.output.progress import ProgressBar, make_console
+from experimento.output.terminal import echo
+from experimento.processes.waiting import wait_until
 from experimento.runs import detection, records
 from experimento.runs.fault_record import build_fault_record
 from experimento.runs.models import FaultDefinition
@@ -74,6 +76,7 @@ def _run_engine(plan: ExperimentPlan, sandbox: Sandbox) -> EngineResult:
     try:
         _show_progress(engine, plan)
     except BaseException:
+        _wait_for_drain(engine, plan)
         _kill_engine(engine)
         raise
     finally:
@@ -105,6 +108,16 @@ def _record_fault(plan: ExperimentPlan) -> None:
     run_plan = files.read_json(path) | {"fault": definition, **load.hypothesis}
     run_plan["experiment_file"] = [*run_plan.get("experiment_file", ()), *load.monitor_entries]
     records.write_document(path, run_plan)
+
+
+def _wait_for_drain(engine: subprocess.Popen[bytes], plan: ExperimentPlan) -> None:
+    """After an interrupt, let a component finish stopping. An earlier `undo` would leave it stopped in the end."""
+    with suppress(OSError, KeyboardInterrupt):
+        marker = files.read_path(plan.pointer) / detection.DRAINING
+        if marker.exists():
+            with suppress(OSError):  # the terminal may be closed
+                echo(_("El fallo se deshará cuando el componente termine de pararse. Otro Ctrl-C lo deshace ya."))
+            wait_until(lambda: engine.poll() is not None or not marker.exists(), plan.fault.recovers)
 
 
 def _kill_engine(engine: subprocess.Popen[bytes]) -> None:

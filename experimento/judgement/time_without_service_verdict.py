@@ -51,6 +51,8 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
 
     longest = max(outage.seen_duration for outage in outages)
     description = _describe_longest(longest, outages)
+    if not longest and "experiment" in run.plan:
+        description += "; " + _("una caché o un reintento más largos que el fallo lo ocultarían: véase «lasts»")
     if is_refuted and longest == inf and run.ends and (least := max(best.duration for best in best_case)) < inf:
         longest = least  # service was back, but the witnesses show only how soon it can have been
         description = _("el servicio tardó al menos {time} en volver", time=format_duration(least))

@@ -149,11 +149,11 @@ def size_masking_hold(item: RequirementResult, summary: Summary) -> int:
     if not (lacks_requests and masked and "experiment" in plan):
         return 0
     failures = masked["total"] - (masked["good"] or 0)
-    if failures < 2 or not plan.get("rate"):
+    if failures < 2 or not (rate := plan.get("rate")):
         return 0
     outages = max(1, masked.get("noticed", 1))
     needed = count_requests_needed(failures, item["target"], ceil(failures / outages))
-    return ceil(_HOLD_MARGIN * needed / outages / plan["rate"])
+    return ceil(_HOLD_MARGIN * needed / outages / rate)
 
 
 def _advise_more_requests(summary: Summary) -> str:

@@ -16,6 +16,7 @@ from experimento.runs.validation import Integer, Number, Text
 DETECTION = "detection.json"
 INJECTION = "injection.json"
 SIGNS = "signs.json"
+DRAINING = "draining"  # in the run folder: `inject` has returned, and its component has yet to be seen broken
 STOP = "stop"  # in the run folder: the repetitions are over, so the load ends
 
 SightingOutcome = Literal["seen", "missed", "unobserved"]

@@ -15,6 +15,7 @@ from experimento.exits import Exit
 from experimento.runs.detection import read_signs
 from tests.acceptance.conftest import ROOT
 from tests.integration.experimento.discovery.test_init_curl import experimento
+from tests.support.faulty_system import Terminal
 from tests.support.raw_server import answering, response
 from tests.support.waiting import free_port, wait_until
 
@@ -161,3 +162,25 @@ def test_a_graceful_shutdown_does_not_count_against_the_monitor(tmp_path, key):
     for failure in (repetition["failure"] for repetition in json.loads(path.read_text())["repetitions"]):
         assert failure["start"] < failure["last_working"] < failure["at"]
         assert failure["end"] >= failure["start"] + 2_000_000  # a lower bound that the server sets
+
+
+def test_an_interrupt_during_a_drain_undoes_the_fault_only_once_the_server_has_stopped(tmp_path):
+    """An earlier `undo` would find the port taken, and the server would then stay down."""
+    (tmp_path / "up").touch()
+    (tmp_path / "experiment.toml").write_text(
+        "[put]\ncommand = 'true'\n[load]\nrate = '2/s'\nduration = '4s'\n"
+        "[[fault]]\nname = 'stop'\ninject = 'true'\nundo = 'touch up undone'\nconfirm_command = 'test -e up'\n"
+    )
+    terminal = Terminal(tmp_path)
+    words = [sys.executable, "-m", "experimento", "faults", "run", "stop", "--experiment", "experiment.toml"]
+    with subprocess.Popen(words, cwd=tmp_path, env=terminal.env, stdout=subprocess.PIPE, text=True) as command:
+        try:
+            wait_until(lambda: any(terminal.runs.glob("*/stop/*/draining")), 120)
+            command.terminate()
+            assert any("termine de pararse" in line for line in command.stdout)
+            assert not (tmp_path / "undone").exists()
+            (tmp_path / "up").unlink()
+            assert command.wait(60) == Exit.INTERRUPTED
+        finally:
+            command.kill()
+    assert (tmp_path / "up").exists()

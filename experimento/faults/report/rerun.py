@@ -65,7 +65,7 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
             shares = summary.get("masked", {}).get("unavailable")
             if shares and item["verdict"] == Verdict.INCONCLUSIVE:
                 yield from _size_answers(load, shares)
-            if item["more"] and not size_masking_hold(item, summary):
+            if item["more"] and not size_masking_hold(item, fault_run.summary):
                 sent = summary["masked"]["total"]
                 injections = len(fault_run.run.injections) if fault_run.run else 1  # another run may stop after one
                 yield _size_masking(load, sent / max(1, injections), _MARGIN * (sent + item["more"]), rate * hold)
