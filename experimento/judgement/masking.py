@@ -122,11 +122,10 @@ def begin_at_latest(run: Run, measures: Measures, shown: Sequence[bool], timed: 
     """
     faults = []
     has_failed = False
-    for number, (fault, failure) in enumerate(
-        zip(list_active_faults(run), _list_first_failures(run, measures), strict=True)
-    ):
-        is_credited = shown[number] and not has_failed
-        beginning = fault.injected if timed[number] else max(fault.injected, failure)
+    first_failures = _list_first_failures(run, measures)
+    for fault, failure, is_shown, is_timed in zip(list_active_faults(run), first_failures, shown, timed, strict=True):
+        is_credited = is_shown and not has_failed
+        beginning = fault.injected if is_timed else max(fault.injected, failure)
         faults.append(fault._replace(injected=beginning if is_credited else _NEVER))
         has_failed |= bool(failure and run.injections)
     return faults

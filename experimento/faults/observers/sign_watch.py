@@ -46,7 +46,7 @@ class SignWatch:
         self.signs: list[Sign] = []
         self.monitor = monitor
         self.reads_monitor = monitor is not None  # otherwise another thread reads it, and records its alarms
-        self.close = monitor.close if monitor else lambda: None
+        self._opened_monitor = monitor
         self._system = system
         self._fault = fault
         self._now = now
@@ -59,10 +59,15 @@ class SignWatch:
         self._has_alarm(0)  # it passes the monitor's earlier lines
         self._created = now()
 
+    def close(self) -> None:
+        if self._opened_monitor:
+            self._opened_monitor.close()
+
     def before_injection(self) -> None:
         """Note what works."""
         self._number += 1
-        if self.reads_monitor and self._has_alarm(self._created) and not self._number:  # its next may be false too
+        has_alarm = self.reads_monitor and self._has_alarm(self._created)
+        if has_alarm and self._number == 0:  # it came without any fault, so the next one may be false too
             self.monitor = None
         self._components = list(self._iter_components())
         self._ports_before = self._list_ports()
@@ -120,8 +125,10 @@ class SignWatch:
             if code is None or component is None:
                 last_working = looked
                 self._answer_time = self._now() - looked
-                if is_shown or is_overdue:
-                    return command.result() if is_shown else self._give_up(command.result())
+                if is_shown:
+                    return command.result()
+                if is_overdue:
+                    return self._give_up(command.result())
             elif code != "port" or is_overdue:  # without its port, a server may still serve its open connections
                 # A paused server fails only at a timeout, but was broken by the time at which it usually answers.
                 broken = min(self._now(), looked + self._answer_time)
