@@ -36,6 +36,7 @@ from experimento.runs.validation import make_adapter
 from experimento.supervision import fault_events, rollback
 
 _OUTPUT = "output.txt"  # in the experiment's folder: what the engine and its load printed
+_BRIEF_WAIT = 10_000_000  # microseconds; a shorter wait for late work gets no progress bar
 _PROGRESS = 1.0  # seconds between two updates of the progress bar
 
 
@@ -149,10 +150,10 @@ def _show_progress(engine: subprocess.Popen[bytes], plan: ExperimentPlan) -> Non
 def _read_stage(plan: ExperimentPlan, *, is_live: bool) -> _Stage | None:
     """Without a terminal that `is_live`, each change is a new line, so the time counts down once per repetition."""
     folder = files.read_path(plan.pointer)
-    if settling := read_progress(folder):
-        return _Stage(_("Entrega"), *settling)
-    has_load_ended = records.read_plan(folder).get("ended")
-    if has_load_ended or not (plan.repeat and (observations := detection.read_observations(folder))):
+    if ended := records.read_plan(folder).get("ended"):
+        settling = read_progress(folder) if Clock().now() - ended > _BRIEF_WAIT else None
+        return _Stage(_("Entrega"), *settling) if settling else None
+    if not (plan.repeat and (observations := detection.read_observations(folder))):
         return None
     record = build_fault_record(observations)
     finished = observations["repetitions"]

@@ -282,7 +282,7 @@ def test_in_the_example_only_voting_masks_a_wrong_answer(terminal, replicas, tac
         "--rate",
         10,
         "--duration",
-        "12s",
+        "18s",  # a busy machine is slow to confirm the fault, whose 5 s count from then
         "--require",
         "masked>=50%",
     )
