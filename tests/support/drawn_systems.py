@@ -27,6 +27,7 @@ WITNESSES = {
     "url": 'url = "URL/jobs/{id}"\nwhere = { "/state" = "done" }',
     **{name: f'sql = "{query}"\ndatabase = "sqlite:///jobs.sqlite3"' for name, query in QUERIES.items()},
 }
+KEY = 'confirm_command = "test ! -e broken"\n'  # without it, another test's closing port leaves a miss undecided
 FAULTS = {  # `inject` and `undo`
     "flag": ("touch broken", "rm -f broken"),
     "nothing": ("true", "true"),
@@ -66,7 +67,7 @@ def _format_fault(name):
     inject, undo = FAULTS[name]
     evidence = '[[process]]\nname = "replica"\npid_file = "replica.pid"\n' if name == "pause" else ""
     if name == "kill":  # nothing starts that replica again, so it cannot be a process of the file
-        evidence = 'confirm_command = "test ! -e broken"\n'
+        evidence = KEY
     return f'[[fault]]\nname = "crash"\ninject = "{inject}"\nundo = "{undo}"\n{evidence}'
 
 
@@ -212,7 +213,7 @@ def draw_monitors(rng, number):
         [
             (Design(), _format_fault("flag"), Exit.MET),
             (Design(takeover=inf), PUT + _format_fault("flag"), Exit.MET),
-            (Design(takeover=inf, missed_faults=missed_faults), PUT + _format_fault("flag"), Exit.NOT_MET),
+            (Design(takeover=inf, missed_faults=missed_faults), PUT + _format_fault("flag") + KEY, Exit.NOT_MET),
             (Design(takeover=inf), PUT + _format_fault("nothing"), Exit.INCONCLUSIVE),
             (Design(), _format_fault("wrong_file"), Exit.INCONCLUSIVE),
         ],
