@@ -135,6 +135,8 @@ def test_the_installer_and_the_package_admit_the_same_pythons() -> None:
 @as_shipped
 def test_every_imported_distribution_is_declared() -> None:
     known, pins = packages_distributions(), {canonicalize_name(each.name) for each in asked_for("requirements.lock")}
+    optional = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    pins |= {canonicalize_name(Requirement(line).name) for line in optional["chaos"]}  # only `chaos run` uses it
     names = imported() - NEEDED_BY_HAND - {"pydantic_core"}  # pydantic pins its own core
     assert names
     assert {name for name in names if not {canonicalize_name(each) for each in known.get(name, [])} & pins} == set()
