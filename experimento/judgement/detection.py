@@ -164,6 +164,8 @@ def describe_obstacle(obstacle: Obstacle | None) -> str:
     text = _(_OBSTACLES[obstacle["code"]], detail=detail or _("ninguna línea"))
     if obstacle["code"] in ("unmatched", "unmatched_up") and set(detail) & set("(["):
         text += "; " + _("«down» y «up» son expresiones regulares: escriba \\( y \\[ para un paréntesis o un corchete")
+    if obstacle["code"] == "unmatched":
+        text += "; " + _('si la condición es correcta, haga que el monitor anote cada comprobación, y añada up = "…"')
     if obstacle["code"] in ("no_fault", "no_alarm"):
         text += "; " + _("revise la expresión regular, y que ningún búfer retenga las líneas (PYTHONUNBUFFERED=1)")
     return text

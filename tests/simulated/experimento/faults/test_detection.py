@@ -150,6 +150,7 @@ def test_without_an_up_pattern_repeated_lines_are_one_report_and_the_recovery_is
     ("monitor", "cause", "faults"),
     [
         ({"down": "CAÍDO"}, "nada coincidió nunca con la condición de caída", 3),
+        ({"down": "CAÍDO"}, 'anote cada comprobación, y añada up = "…"', 3),
         ({"unreadable": (0,)}, "no se pudo leer el monitor: monitor.log: gone", 0),
         ({"unreadable": (1, 2, 3), "ignores": (1, 2, 3)}, "no se pudo leer el monitor", 3),
         ({"log": ["UP", "DOWN"]}, "ya daba el componente por caído", 0),
