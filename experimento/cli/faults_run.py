@@ -17,6 +17,7 @@ import click
 from comun import files
 from comun.config.durations import spoken
 from comun.config.settings import Settings
+from comun.errors import SuiteError
 from comun.i18n import language
 from comun.i18n.figures import count
 from comun.i18n.language import N_, _
@@ -146,7 +147,7 @@ def run_named_faults(
         if stock and not fault.of_any:
             raise click.UsageError(_("«{name}» no se puede hacer con --stock.", name=fault.name))
         if why := sandboxes.find_missing_prerequisite(fault.place):
-            raise support.make_unsupported_error(fault, why)
+            raise SuiteError(_("«{name}» no se puede inyectar aquí: {why}.", name=fault.name, why=why))
     if here and stock:
         raise click.UsageError(_("--here y --stock no van juntas."))
     return _run_faults(*plan_load(ctx, faults, None, stock=stock), out, here=here, program=program)

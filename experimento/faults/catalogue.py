@@ -65,11 +65,6 @@ class Fault:
         return self.action == "own"
 
     @property
-    def has_known_end(self) -> bool:
-        """Whether it is undone, so that there is a time during it and a recovery to measure."""
-        return not self.is_own
-
-    @property
     def component(self) -> str:
         """The name of the process or component that it breaks, which replaces `{component}` in `[monitor]`."""
         return str(self.arguments.get("component") or self.arguments.get("process") or self.name.partition("-")[0])

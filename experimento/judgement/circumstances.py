@@ -14,15 +14,8 @@ from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
 from experimento.judgement.downtime import Outages, list_outages
 from experimento.judgement.interventions import list_interventions
-from experimento.judgement.measures import (
-    Measures,
-)
-from experimento.judgement.models import (
-    Accounting,
-    EventEntry,
-    Events,
-    RunInfo,
-)
+from experimento.judgement.measures import Measures
+from experimento.judgement.models import Accounting, EventEntry, Events, RunInfo
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event, EventKind

@@ -41,7 +41,7 @@ _FEWEST_NEW_CONNECTIONS = 20
 def downgrade_if_incomplete(item: Item, run: Run) -> Item:
     """Downgrade a MET if the load was aborted, or if its records or its reconciliation are missing."""
     if run.plan.get("abandoned"):
-        item = _downgrade_if_aborted(item)
+        item = downgrade_unproven(item, _("la carga no ha llegado a su final, y faltan las peticiones en curso"))
     if run.missing_records:
         return downgrade_unproven(item, _("faltan registros de peticiones"))
     if run.expects_reconciliation and not run.reconciled and item["subject"] != Metric.GET:
@@ -132,18 +132,14 @@ def weigh_new_connections(item: Item, run: Run, measures: Measures, requirement:
     return item if low >= requirement.share else withhold_verdict(item, reason)
 
 
-def _downgrade_if_aborted(item: Item) -> Item:
-    """Downgrade the MET of an aborted load: its requests in flight, which may have hung, left no record."""
-    if item["verdict"] != Verdict.MET:
-        return item
-    reason = _("{reason}; la carga no ha llegado a su final, y faltan las peticiones en curso", reason=item["reason"])
-    return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
-
-
 def downgrade_unproven(item: Item, why: str) -> Item:
     """Turn a MET into INCONCLUSIVE, because evidence that could refute it is missing."""
     if item["verdict"] != Verdict.MET:
         return item
+    return _add_doubt(item, why)
+
+
+def _add_doubt(item: Item, why: str) -> Item:
     return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": f"{item['reason']}; {why}", "groups": None}
 
 
@@ -198,8 +194,7 @@ def _doubt_answers(item: Item, doubt: str) -> Item:
     """Withhold a pass of `masked`, and its figure: the served share is 100 % even if every answer is bad."""
     if not doubt or item["verdict"] == Verdict.NOT_MET:
         return item
-    reason = f"{item['reason']}; {doubt}"
-    doubted: Item = {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
+    doubted = _add_doubt(item, doubt)
     mark_unmeasured(doubted, "observed")
     return doubted
 

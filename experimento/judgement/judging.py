@@ -83,6 +83,12 @@ from experimento.stats.verdict import (
 _SampleJudge = Callable[[Run, Measures, Requirement, OutageAssumption], Item]
 
 _UNTIMED = N_("se sabe que las peticiones terminaron, pero no cuándo")
+_UNSUPPORTED = N_(
+    "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera no la sostiene: {reason}"
+)
+_CONTRADICTED = N_(
+    "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera la contradice: {reason}"
+)
 _END = 2**63  # microseconds; later than any intended time
 
 
@@ -386,12 +392,10 @@ def _judge_share(
     judgement = judge_rate(
         succeeded, requirement.value, strict=requirement.strict, outage=assumption.outage, progress=assumption.progress
     )
-    counted = _format_counts(judgement)
+    sentence = N_("{good} de {total} aceptadas") if is_acceptance_only else N_("{good} de {total} servidas")
     if requirement.metric is Metric.REPORTED:
-        return explain_judgement(requirement, judgement, _("{good} de {total} respuestas", **counted), assumption)
-    if is_acceptance_only:
-        return explain_judgement(requirement, judgement, _("{good} de {total} aceptadas", **counted), assumption)
-    return explain_judgement(requirement, judgement, _("{good} de {total} servidas", **counted), assumption)
+        sentence = N_("{good} de {total} respuestas")
+    return explain_judgement(requirement, judgement, _(sentence, **_format_counts(judgement)), assumption)
 
 
 def _judge_sequential(
@@ -412,7 +416,8 @@ def _judge_sequential(
         unproven_size = find_unproven_outage(measures.served, requirement.value, bound_outage_requests(plan))
         unbounded = verdict is Verdict.MET and (item["low"] is None or unproven_size is not None)
         if unbounded or (verdict is Verdict.MET) != ((item["observed"] or 0.0) >= requirement.value):
-            reason = _explain_downgrade(unbounded, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
+            sentence = _UNSUPPORTED if unbounded else _CONTRADICTED
+            reason = _(sentence, verdict=verdict.text, n=count(test.judged), reason=item["reason"])
             return {**item, "verdict": Verdict.INCONCLUSIVE.value, "reason": reason, "groups": None}
         reason = _("decidido por la prueba secuencial tras {n} peticiones", n=count(test.judged))
         if item.get("plain"):
@@ -428,20 +433,6 @@ def _judge_sequential(
     if is_complete:
         return item  # not stopped early: the other half of the 5 % error rate is for this final test
     return withhold_verdict(item, _("la ejecución terminó antes de que la prueba secuencial decidiera"))
-
-
-def _explain_downgrade(unbounded: bool, **values: str) -> str:
-    if unbounded:
-        return _(
-            "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera no la sostiene: "
-            "{reason}",
-            **values,
-        )
-    return _(
-        "la prueba secuencial decidió «{verdict}» tras {n} peticiones, pero la ejecución entera la contradice: "
-        "{reason}",
-        **values,
-    )
 
 
 def _format_counts(judgement: Judgement) -> dict[str, str]:

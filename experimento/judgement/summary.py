@@ -154,7 +154,7 @@ def _decide_verdict(facts: _Facts) -> _Decision:
     results = judge_requirements(facts.run, facts.measures, facts.accounting, facts.requirements)
     results = [_weigh_signs(facts, result) for result in results]
     verdict = judge_together([dict(result) for result in results])
-    gaps = find_gaps(facts.run, facts.accounting) + _find_early_end(facts)
+    gaps = _find_gaps(facts.run, facts.accounting) + _find_early_end(facts)
     if is_unseen(facts.signs):
         gaps.append(explain_unseen(facts.run))
     elif not all(facts.signs) and (verdict is not Verdict.MET or gaps):
@@ -188,12 +188,10 @@ def _choose_exit(facts: _Facts, verdict: Verdict) -> Exit:
     return _EXITS[verdict]
 
 
-def find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
+def _find_gaps(run: Run, accounting: Accounting | None) -> list[str]:
     """Return a message for each piece of evidence that is missing."""
     gaps = _list_missing_evidence(run, accounting)
-    if accounting is None or not run.records:
-        return gaps
-    if not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records):
+    if accounting and run.records and not any(record.outcome is RequestOutcome.ACCEPTED for record in run.records):
         gaps.append(_("no se aceptó ninguna petición"))  # so `lost==0` would hold without proving anything
     return gaps
 

@@ -7,14 +7,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from comun.stats.intervals import lower_bounds, upper_bounds
-from experimento.judgement.measures import (
-    Measures,
-    flag_untimed,
-)
-from experimento.judgement.models import (
-    Latency,
-    Timeline,
-)
+from experimento.judgement.measures import Measures, flag_untimed
+from experimento.judgement.models import Latency, Timeline
 from experimento.runs.latency import CLIENT_STAGES, END_TO_END, GET, PERCENTILES, compute_percentiles, pick_percentile
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import MIN_EFFECTIVE_SIZE, Flags, Floats
@@ -71,16 +65,7 @@ def build_timeline(measures: Measures, effect: float) -> Timeline:
     outage is declared).
     """
     if not len(measures.intended):
-        return {
-            "start": 0,
-            "step": _STEPS[0],
-            "total": [],
-            "good": [],
-            "ratio": [],
-            "low": [],
-            "high": [],
-            "latency": {},
-        }
+        return Timeline(start=0, step=_STEPS[0], total=[], good=[], ratio=[], low=[], high=[], latency={})
     start = int(measures.intended[0])
     span = (int(measures.intended[-1]) - start) / 1e6
     step = next((step for step in _STEPS if span / step < _POINTS), max(_STEPS[-1], (span + 1) / _POINTS))

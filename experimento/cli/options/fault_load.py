@@ -244,7 +244,7 @@ def _set_hold_time(
 
     A fault that is undone at once can hide behind a cache or a retry, so it is held whenever requests are judged on it.
     """
-    if not fault.has_known_end:
+    if fault.is_own:
         return fault
     if repeat and all(requirement.of_monitor for requirement in required):
         title = _("{title}; al repetirlo, dura hasta que el monitor avisa", title=fault.title)

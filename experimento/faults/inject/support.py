@@ -35,8 +35,3 @@ def refuse_on_windows(name: str) -> None:
 def describe_refusal(name: str) -> str:
     """Return the sentence that says that `name` needs WSL."""
     return _("En Windows, «{name}» solo funciona dentro de WSL.", name=name)
-
-
-def make_unsupported_error(fault: Fault, why: str) -> SuiteError:
-    """Return the error for a fault that this machine cannot run."""
-    return SuiteError(_("«{name}» no se puede inyectar aquí: {why}.", name=fault.name, why=why))

@@ -449,7 +449,7 @@ def format_summary_line(played: FaultRun) -> str:
     result = played.result
     if result is None or not _has_load([played]):
         return verdict
-    if not played.fault.has_known_end:
+    if played.fault.is_own:
         return _("{verdict} · servicio {service}", verdict=verdict, service=format_phase(result.whole))
     recovery = "—" if played.recovery is None else decimal(played.recovery / 1e6, 1) + THIN + "s"
     figures = {"verdict": verdict, "service": format_phase(result.whole), "recovery": recovery}

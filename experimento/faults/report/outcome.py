@@ -106,7 +106,7 @@ def measure_result(
     if fault.excuse:  # the table includes the maintenance window, which the verdict excludes
         run = replace(run, plan={**run.plan, "maintenance": ()})
     measures = measure_run(run)
-    has_phases = fault.has_known_end and not run.plan.get("no_load")
+    has_phases = not (fault.is_own or run.plan.get("no_load"))
     nothing = np.zeros(len(measures.served), bool)
     periods = split_by_fault(run, measures, times) if has_phases else Periods(nothing, nothing, nothing)
     accounting = summary["accounting"]
