@@ -139,6 +139,16 @@ def sync_each_commit(db: sqlite3.Connection) -> None:
     db.execute("PRAGMA fullfsync = ON")  # for macOS, as in `sync_file`
 
 
+def spare_sqlite_index(path: Path) -> dict[str, str]:
+    """Return the URI options by which a reader leaves alone the `-shm` file of another process's WAL database.
+
+    SQLite truncates that file if it sees no other lock on it (`unixLockSharedMemory`). Locks are not shared across
+    Docker Desktop's mounts, and the writer that has it mapped then dies of SIGBUS. With `readonly_shm`, SQLite reads
+    the log into private memory instead. It then cannot create the file, so the option needs one that exists.
+    """
+    return {"readonly_shm": "1"} if os.path.exists(f"{os.path.realpath(path)}-shm") else {}  # noqa: PTH110 never raises
+
+
 def check_writable(directory: Path, size: int = 1) -> None:
     """Raise OSError unless a new file of `size` bytes can be written, as on a full or read-only disk."""
     import tempfile  # noqa: PLC0415 slow to import

@@ -5,20 +5,17 @@ Each `check_` function returns the cause of a failure, or None.
 
 import html
 import json
-import logging
 import math
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import lru_cache
+from functools import lru_cache, reduce
 from typing import Any, NamedTuple, cast
 
 from comun.causes import Cause, Code
 from comun.config.targets import Conditions, JsonValue
-from comun.i18n.language import _
-from comun.text import clean
 
-log = logging.getLogger(__name__)
 MISSING: Any = object()  # a value that a document lacks, as opposed to null
+EMPTY = ()  # in `where`, written `[]`: the value is absent, null or empty
 MATCH_TIMEOUT = 1.0  # CPU seconds for a regular expression; a linear search of the largest body takes about half
 _JSON_WITH_TEXT = re.compile(rb'(?:\xef\xbb\xbf)?\s*[{\["]')  # the start of a value that can hold a stray byte
 _DAY = 86_400.0
@@ -33,17 +30,19 @@ _STATES = frozenset(
 )
 _LARGEST_QUOTED = 1e6  # a longer number may be a code or an account
 
+Expected = JsonValue | tuple[()]
+
 
 class Mismatch(NamedTuple):
     """A JSON value that is not the expected one."""
 
     path: tuple[str, ...]
     actual: Any  # MISSING if the document has no such value
-    expected: JsonValue
+    expected: Expected
 
     @property
     def pointer(self) -> str:
-        return "".join(f"/{step.replace('~', '~0').replace('/', '~1')}" for step in self.path)
+        return reduce(join_pointer, self.path, "")
 
 
 def decode_text(body: bytes) -> str:
@@ -69,25 +68,27 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
     return tuple([step.replace("~1", "/").replace("~0", "~") for step in pointer.split("/")[1:]])
 
 
+def join_pointer(parent: str, key: str) -> str:
+    return f"{parent}/{key.replace('~', '~0').replace('/', '~1')}"
+
+
+def is_empty(value: Any) -> bool:
+    """Return whether a JSON value is absent, null, or an empty text, list or object. `false` and 0 are values."""
+    return value is MISSING or value in (None, "", [], {})
+
+
 def value_at(document: Any, pointer: str, default: Any = None) -> Any:
     """Return the value at a JSON pointer, or `default` if there is none."""
     value = _look_up(document, split_pointer(pointer))
     return default if value is MISSING else value
 
 
-def find_mismatch(where: Mapping[str, JsonValue], document: Any) -> Mismatch | None:
-    """Return the first value of a parsed document that differs from an experiment file's `where`, or None.
-
-    Released experiment files may rely on `true` matching 1 and `false` matching 0, so those match, with a warning.
-    """
-    for mismatch in _compare(((split_pointer(pointer), value) for pointer, value in where.items()), document):
-        if mismatch.actual != mismatch.expected:
-            return mismatch
-        _warn_of_type(mismatch.pointer, _to_json(mismatch.actual), _to_json(mismatch.expected))
-    return None
+def find_mismatch(where: Mapping[str, Expected], document: Any) -> Mismatch | None:
+    """Return the first value of a parsed document that differs from an experiment file's `where`, or None."""
+    return next(_compare(((split_pointer(pointer), value) for pointer, value in where.items()), document), None)
 
 
-def json_matches(where: Mapping[str, JsonValue], answer: Any) -> bool:
+def json_matches(where: Mapping[str, Expected], answer: Any) -> bool:
     """Return whether a JSON response, raw or parsed, has the values in `where`; see `find_mismatch`."""
     return find_mismatch(where, parse_json(answer) if isinstance(answer, bytes) else answer) is None
 
@@ -150,25 +151,13 @@ def _check_json(conditions: Conditions, body: bytes) -> Cause | None:
     return None
 
 
-def _compare(values: Iterable[tuple[tuple[str, ...], JsonValue]], document: Any) -> Iterator[Mismatch]:
+def _compare(values: Iterable[tuple[tuple[str, ...], Expected]], document: Any) -> Iterator[Mismatch]:
     """Yield each value that differs from the expected one, in value or in JSON type."""
     for path, expected in values:
         actual = _look_up(document, path)
-        if actual != expected or isinstance(actual, bool) != isinstance(expected, bool):  # in Python, True == 1
+        is_equal = actual == expected and isinstance(actual, bool) == isinstance(expected, bool)  # in Python, True == 1
+        if not (is_empty(actual) if expected == EMPTY else is_equal):
             yield Mismatch(path, actual, expected)
-
-
-@lru_cache(maxsize=256)  # once for each condition, not for each response
-def _warn_of_type(pointer: str, actual: str, expected: str) -> None:
-    log.warning(
-        _(
-            "Aviso: where espera {expected} en {pointer} y la respuesta tiene {actual}. Se acepta, pero en JSON son "
-            "valores distintos: escriba {actual}",
-            pointer=clean(pointer, 60),
-            actual=actual,
-            expected=expected,
-        )
-    )
 
 
 def _look_up(value: Any, path: tuple[str, ...]) -> Any:
@@ -192,5 +181,5 @@ def _quote_value(value: Any) -> str:
     return _to_json(value) if value is None or abs(value) < _LARGEST_QUOTED else "…"
 
 
-def _to_json(value: JsonValue | None) -> str:
+def _to_json(value: Expected | None) -> str:
     return json.dumps(value, ensure_ascii=False)

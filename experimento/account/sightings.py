@@ -46,6 +46,13 @@ class Sightings:
         has_just_grown = self._ends[newest].latest > max(self.pending.values()) - _GROWTH_PAUSE
         return has_just_grown and self.intended[newest] < max(map(self.intended.__getitem__, self.pending))
 
+    def find_silence(self, missing: Collection[str]) -> int:
+        """Return when the witness last gained work, if all the `missing` requests came after that work's; or 0."""
+        if not (self._ends and missing):
+            return 0
+        is_all_later = min(map(self.intended.__getitem__, missing)) > max(map(self.intended.__getitem__, self._ends))
+        return max(end.latest for end in self._ends.values()) if is_all_later else 0
+
     def add_request(self, request: str, intended: int) -> None:
         if request not in self.intended:
             self.intended[request] = self.pending[request] = intended

@@ -118,7 +118,11 @@ class Tally:
         self._source.close()
 
     def _read_earlier(self) -> Mapping[str, int] | WitnessReader:
-        return self._source.read_earlier()
+        """Ask again after an empty reading. If a pipe failed just then, every old effect would count as new."""
+        earlier = self._source.read_earlier()
+        answer = earlier(()) if callable(earlier) else earlier
+        is_empty = not (answer or (isinstance(answer, Effects) and answer.doubt))
+        return self._source.read_earlier() if is_empty else earlier
 
     def _poll_new(self, ids: Collection[str]) -> Effects:
         answer = self._source.poll(ids)
@@ -253,7 +257,7 @@ class FileTally(Tally):
                 if self._witness.pattern and not (self._matches or self._earlier):
                     self._blind_gap = self._last_gap
             last_line = [reading.unfinished.text] if reading.unfinished else []
-            texts = [entry.text for entry in reading.entries]
+            texts = [entry.text for entry in reading.entries if not entry.may_be_old]
             if self._witness.pattern:
                 self._matches.update(_count_by_id(self._witness.count_matches(texts)))
             elif _JSON_ARRAY.match(next(chain(self._head, self._lines, texts, last_line), "")):

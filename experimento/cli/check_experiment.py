@@ -29,6 +29,7 @@ from experimento.faults.inject.confirmation import Confirmation
 from experimento.journal.tail import JournalEntry, JournalTail
 from experimento.journal.worker_records import read_workers
 from experimento.judgement.fault_signs import HOW_TO_CONFIRM
+from experimento.judgement.readings import advise_where
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
@@ -41,6 +42,7 @@ from experimento.system.file.scaffold import suggest_where
 from experimento.system.reading import System, read_system
 from experimento.system.request.answers import Answer
 from experimento.system.request.counted_value import names_credential
+from experimento.system.request.error_marks import reads_error_marks
 from experimento.system.request.http_request import get_header
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason, read_refusal
 from experimento.workload.client import fetch_one_answer
@@ -138,7 +140,9 @@ def _check_request(system: System, settings: Settings, wait: float) -> Iterator[
         yield None, _("Aviso: {warning}", warning=explain_partly_read(1))
     if record.no_value:
         yield None, _explain_uncounted_response(system.tables.request.count_by, record.no_value, body)
-    if system.checks_status_only:
+    if record.success_if:
+        yield None, f"[request] «{record.reason}»: {advise_where(record.success_if)}"
+    elif system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"
     yield from _check_fault_tables(system, settings)
@@ -161,7 +165,7 @@ def _check_response(system: System, record: Record, response: Answer) -> Iterato
     is_accepted = record.outcome is RequestOutcome.ACCEPTED
     yield from _check_redirect(system, response, is_accepted=is_accepted)
     if is_accepted and record.id is not None:
-        yield from _check_unconfirmed_response(system, response)
+        yield from _check_unconfirmed_response(system, record, response)
     else:
         yield from _explain_refusal(system, record, response)
 
@@ -239,7 +243,7 @@ def _check_confirmations(system: System) -> Iterator[CheckResult]:
             yield None, f"[[fault]] {table.name}: {message}"
 
 
-def _check_unconfirmed_response(system: System, response: Answer) -> Iterator[CheckResult]:
+def _check_unconfirmed_response(system: System, record: Record, response: Answer) -> Iterator[CheckResult]:
     """Look for a refusal in a response that the file accepts, if no journal or witness will confirm its work."""
     if system.tables.app or system.tables.witness:
         return
@@ -252,7 +256,9 @@ def _check_unconfirmed_response(system: System, response: Answer) -> Iterator[Ch
             ),
         )
     reason = read_refusal(response, time.time())
-    if not (system.checks_status_only and reason.shows_error):
+    if not (system.checks_status_only and reads_error_marks(system.tables.request) and reason.shows_error):
+        return
+    if record.success_if and reason.kind is RefusalKind.OTHER:  # it gets the two lines that would decide
         return
     message = _("La respuesta muestra un error, y el archivo la contará como éxito: {answer}", answer=reason.describe())
     is_deliberate = (response.code or 0) >= HTTPStatus.BAD_REQUEST  # the file lists that status

@@ -16,6 +16,7 @@ from experimento.judgement.downtime import Outages, list_outages
 from experimento.judgement.interventions import list_interventions
 from experimento.judgement.measures import Measures
 from experimento.judgement.models import Accounting, EventEntry, Events, RunInfo
+from experimento.judgement.readings import describe_marks
 from experimento.judgement.wording import explain_partly_read, explain_status_only
 from experimento.runs.edits import clean_edit
 from experimento.runs.events import Event, EventKind
@@ -36,7 +37,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
     "system_options",
     "hypothesis",
     "replaced_receptors",
-    *("surplus_checks", "accepted_statuses", "sufficient_deadline"),
+    *("surplus_checks", "accepted_statuses", "error_marks", "sufficient_deadline"),
     *("connection_mode", "is_connection_mode_chosen"),
     *("connections", "handshake", "repeated", "redirected", "affinity_cookie"),
 )
@@ -56,7 +57,11 @@ def describe_run(run: Run, measures: Measures, accounting: Accounting | None, pa
     seconds = max(0, ended - started) / 1e6
     maintenance = measures.intended - measures.clock  # maintenance time before each request
     counted = seconds - (int(np.ptp(maintenance)) / 1e6 if len(maintenance) else 0)
-    plan: Mapping[str, Any] = {**run.plan, "accepted_statuses": count_accepted_statuses(run.counted) or None}
+    plan: Mapping[str, Any] = {
+        **run.plan,
+        "accepted_statuses": count_accepted_statuses(run.counted) or None,
+        "error_marks": describe_marks(run) or None,
+    }
     warnings = [*(plan.get("warnings") or ()), *((run.reconciliation or {}).get("notes") or ())]
     info: RunInfo = {
         "started": started,
@@ -101,7 +106,11 @@ def list_caveats(plan: RunPlan, accounting: Accounting | None, partly_read: int 
     Responses may have been judged only by their status, or read only in part. The suite may have logged more checks
     than the load sent requests. A task may have had no request's id, or have done the work of a refused request.
     """
-    caveats = [explain_status_only(checks_work=accounting is not None)] if plan.get("status_only") else []
+    caveats = []
+    if marks := plan.get("error_marks"):
+        caveats.append(marks)
+    elif plan.get("status_only"):
+        caveats.append(explain_status_only(checks_work=accounting is not None))
     if partly_read:
         caveats.append(explain_partly_read(partly_read))
     if seconds := plan.get("sufficient_deadline"):
@@ -259,7 +268,7 @@ def _sanitise_json(value: Any) -> Any:
 
 
 def _sanitise_plan_value(value: Any) -> Any:
-    return value if isinstance(value, int | float | list | dict) else clean(value)
+    return value if isinstance(value, int | float | list | dict) else clean(value, MAX_MESSAGE_LENGTH)
 
 
 def _sanitise_event(event: Event) -> EventEntry:

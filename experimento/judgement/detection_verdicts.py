@@ -13,9 +13,18 @@ from experimento.judgement import detection
 from experimento.judgement.close_lines import advise_lasts, join_close_lines
 from experimento.judgement.downtime import bound_poisson_mean
 from experimento.judgement.models import RequirementResult as Item
+from experimento.judgement.readings import judge_both
 from experimento.judgement.requirements import COMPLIES, decide_count, make_result
+from experimento.judgement.wording import describe_silence
 from experimento.runs.detection import Observations
-from experimento.runs.fault_record import FaultLog, FaultRecord, PairingMethod, Transitions, build_fault_record
+from experimento.runs.fault_record import (
+    FaultLog,
+    FaultRecord,
+    PairingMethod,
+    ReportOutcome,
+    Transitions,
+    build_fault_record,
+)
 from experimento.stats import intervals
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric, MetricKind
@@ -48,11 +57,7 @@ def judge_detection(requirement: Requirement, record: FaultRecord | None, tested
         return item
 
     # Three lines and one alarm are either one detected fault, or three faults of which two were missed.
-    verdicts = {item["verdict"], _judge_record(requirement, joined.record, tested)["verdict"]}
-    if verdicts in ({Verdict.MET}, {Verdict.NOT_MET}):
-        return item
-    causes = [_(detection.BUFFERED)] if record.is_buffered else []
-    return make_result(requirement, Verdict.INCONCLUSIVE, "; ".join([advise_lasts(joined), *causes]))
+    return judge_both(item, _judge_record(requirement, joined.record, tested), advise_lasts(joined))
 
 
 def _judge_record(requirement: Requirement, record: FaultRecord, tested: int) -> Item:
@@ -333,10 +338,20 @@ def _list_qualifications(record: FaultRecord, side: Transitions) -> list[str]:
     if side.late:
         sentence = N_("en {n} de ellos la alarma llegó tarde, pasado el plazo de {timeout}")
         parts.append(_(sentence, n=count(side.late), timeout=format_duration(record.timeout)))
+    if silence := explain_silence(record, side):
+        parts.append(silence)
     if side.unobserved:
         causes = "; ".join(detection.list_obstacles(side))
         parts.append(_("{n} sin observar: {why}", n=count(side.unobserved), why=causes))
     return parts
+
+
+def explain_silence(record: FaultRecord, side: Transitions) -> str:
+    """Say when the monitor's log fell silent, if every miss came after that; otherwise ""."""
+    misses = [member.latest for member in side.members if member.outcome is ReportOutcome.MISSED]
+    if not (misses and 0 < record.last_entry <= min(misses)):
+        return ""
+    return describe_silence("[monitor]", record.last_entry)
 
 
 def _describe_imprecision(number: int, record: FaultRecord, side: Transitions) -> str:

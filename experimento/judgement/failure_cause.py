@@ -15,6 +15,7 @@ from comun.text import clean
 from experimento.exits import Exit
 from experimento.judgement.accounting import group_reasons
 from experimento.judgement.circumstances import may_limit_new_connections
+from experimento.judgement.detection_verdicts import explain_silence
 from experimento.judgement.explanation import explain_added_answers
 from experimento.judgement.masking import select_requests
 from experimento.judgement.measures import (
@@ -26,7 +27,7 @@ from experimento.judgement.measures import (
 )
 from experimento.judgement.models import Accounting, Summary
 from experimento.judgement.unmeasured import get_measured_count
-from experimento.judgement.wording import get_stage_title
+from experimento.judgement.wording import describe_silence, get_stage_title
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.records import Record, RequestOutcome
@@ -67,6 +68,8 @@ def explain_failure(run: Run, measures: Measures, requirements: Sequence[Require
         cause = _explain_requirement(run, measures, requirement, summary)
     else:
         return ""
+    if cause and (silent := (run.reconciliation or {}).get("silent_witness")):
+        cause += f"; {describe_silence(silent['name'], silent['last_entry'])}"
     if cause and (problems := summary.get("problems")):
         failing_part = problems[0].partition(". ")[0].removesuffix(".")  # its cure follows the verdict
         cause = f"{failing_part}; {cause}"
@@ -92,7 +95,9 @@ def _choose_requirement(requirements: Sequence[Requirement], summary: Summary) -
 def _explain_requirement(run: Run, measures: Measures, requirement: Requirement, summary: Summary) -> str:
     if requirement.of_monitor or requirement.of_outage:
         reason = next(result["reason"] for result in summary["requirements"] if result["text"] == requirement.text)
-        return f"{requirement.text}: {reason.partition('; ')[0]}"
+        record = run.detection if requirement.metric in (Metric.MISSES, Metric.DETECTION) else None
+        silence = explain_silence(record, record.failures) if record else ""
+        return "; ".join(filter(None, (f"{requirement.text}: {reason.partition('; ')[0]}", silence)))
     is_end_count = requirement.kind is MetricKind.COUNT and requirement.metric.spec.source is Source.ENDS
     if is_end_count and summary["accounting"]:
         return _describe_counts(summary["accounting"], [requirement.subject])

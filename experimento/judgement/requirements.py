@@ -13,6 +13,7 @@ COMPLIES: Mapping[str, Callable[[float, float], bool]] = {
     "<=": lambda observed, value: observed <= value,
     "<": lambda observed, value: observed < value,
 }
+_DESCRIPTION = ("text", "kind", "subject", "target", "limit", "verdict", "reason")
 _FIGURES = ("observed", "low", "high", "effect", "chance", "more", "groups", "decided_after", "by_time")
 
 
@@ -41,3 +42,9 @@ def make_result(requirement: Requirement, verdict: Verdict, reason: str, **figur
         **figures,
     }
     return cast("RequirementResult", item)
+
+
+def drop_figures(result: RequirementResult) -> RequirementResult:
+    """Return a result without any figure, and so without the evidence to fail a run."""
+    kept = {key: value for key, value in result.items() if key in _DESCRIPTION}
+    return cast("RequirementResult", {**kept, **dict.fromkeys(_FIGURES), "groups_time": None, "refutes": False})

@@ -9,6 +9,7 @@ The schema is published as docs/schemas/summary-1.json. A breaking change requir
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import compress
 from math import ceil, inf
 from typing import cast
 
@@ -77,6 +78,7 @@ from experimento.judgement.models import (
     Share,
     Summary,
 )
+from experimento.judgement.readings import judge_both, list_other_readings
 from experimento.judgement.time_without_service import summarize_time_without_service
 from experimento.judgement.timeline import build_timeline, summarize_latencies, summarize_served_latencies
 from experimento.judgement.unmeasured import drop_unmeasured_figures, mark_share_unmeasured
@@ -132,14 +134,15 @@ class _Decision:
 
 def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     """Judge a run and return its summary."""
-    measures = measure_run(run)
-    signs = list_signs(run, measures)
-    run = excuse_doubtful_misses(run, signs)
-    facts = _Facts(run, requirements, measures, account_for_checks(run), signs)
+    facts = _gather_facts(run, requirements)
     decision = _decide_verdict(facts)
+    facts = _note_sufficient_deadline(facts, decision)
     if facts.accounting:
         note_allowances(facts.accounting, decision.results)
-    summary = _collect_figures(_note_sufficient_deadline(facts, decision), decision)
+    for reading in list_other_readings(run):
+        decision = _weigh_other_reading(decision, _gather_facts(reading.run, requirements), reading.advice)
+    run = facts.run
+    summary = _collect_figures(facts, decision)
     _add_notes(summary, facts)
     _add_fault_figures(summary, facts)
     _add_incidents(summary, facts)
@@ -147,6 +150,27 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
         summary["cause"] = cause
     drop_unmeasured_figures(summary, run, facts.measures)
     return summary
+
+
+def _gather_facts(run: Run, requirements: Sequence[Requirement]) -> _Facts:
+    measures = measure_run(run)
+    signs = list_signs(run, measures)
+    run = excuse_doubtful_misses(run, signs)
+    return _Facts(run, requirements, measures, account_for_checks(run), signs)
+
+
+def _weigh_other_reading(decision: _Decision, other_facts: _Facts, advice: str) -> _Decision:
+    """Return the decision that holds under both readings."""
+    other = _decide_verdict(other_facts)
+    results = [judge_both(*pair, advice) for pair in zip(decision.results, other.results, strict=True)]
+    verdict = judge_together([dict(result) for result in results])
+    if verdict is not Verdict.MET:
+        return _Decision(verdict, results, decision.gaps)
+    if other_facts.accounting:
+        note_allowances(other_facts.accounting, other.results)
+    if decision.verdict is Verdict.MET and _choose_exit(other_facts, other.verdict) is not Exit.MET:
+        return _Decision(Verdict.INCONCLUSIVE, results, [advice])  # as for a loss that no requirement is about
+    return replace(decision, results=results)
 
 
 def _decide_verdict(facts: _Facts) -> _Decision:
@@ -309,7 +333,7 @@ def _choose_time_target(facts: _Facts, decision: _Decision) -> float | None:
     Returns None if any evidence is missing, because that may hide an outage, or look like one.
     """
     run = facts.run
-    if decision.gaps or run.plan.get("abandoned"):
+    if decision.gaps or run.plan.get("abandoned") or run.has_error_marks:
         return None
     if count_unknown_outcomes(run, facts.measures) or has_client_limited(run):
         return None
@@ -423,6 +447,8 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
         mark_share_unmeasured(masked)
     masked["stray"] = int(requests.stray.sum())  # they failed between two faults, or after the last
     masked["doubt"] = explain_masking_doubt(run, measures) or (_(UNSEEN) if is_unseen(facts.signs) else "")
+    if not masked["doubt"] and any(record.success_if for record in compress(run.counted, requests.exposed)):
+        masked["doubt"] = _("hay respuestas que señalan un error")
     if answers := compare_answers(run, measures):
         if answers.shares:
             masked["unavailable"] = answers.shares
@@ -470,7 +496,7 @@ def has_unknowns(run: Run) -> bool:
         return True
     if has_client_limited(run):  # the load generator itself gave a request up, as when it ran out of sockets
         return True
-    if run.plan.get("buffered_witnesses"):
+    if run.plan.get("buffered_witnesses") or run.has_error_marks:
         return True
     measures = measure_run(run)
     has_untimed_answer = flag_untimed(measures, END_TO_END).any()

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from comun.http.body import BODY_LIMIT
@@ -46,6 +47,7 @@ OUTCOME_TITLES = {
     RequestOutcome.UNKNOWN.value: N_("Sin respuesta a tiempo"),
 }
 UNJUDGED_TITLE = N_("Sin juzgar por un límite del cliente")
+_DAY = 86_400_000_000  # microseconds
 _LONG_SENTENCE = 20  # words
 _ENDS = {  # titles for systems other than the suite
     "available": N_("terminadas"),
@@ -206,6 +208,16 @@ def join_latency_notes(summary: Summary) -> str:
 def describe_cause(summary: Summary) -> list[str]:
     """Return the line that says why the run failed, if it did."""
     return [_("Causa: {cause}.", cause=summary["cause"])] if "cause" in summary else []
+
+
+def describe_silence(source: str, last_entry: int) -> str:
+    """Say that a source's last entry, at that many microseconds since the epoch, came before all that it lacks."""
+    time = datetime.fromtimestamp(0, UTC) + timedelta(microseconds=last_entry % _DAY)
+    return _(
+        "«{source}» enmudeció a las {time} UTC, antes de todo lo que le falta: compruebe si se detuvo o se rotó",
+        source=source,
+        time=f"{time:%H:%M:%S}",
+    )
 
 
 def describe_more_reasons(more: MoreReasons) -> str:

@@ -124,6 +124,26 @@ class Observations(TypedDict):
     stopped: Obstacle | None  # the reason for ending before `planned`
     unchecked: NotRequired[bool]  # the fault is a command whose effect nothing confirmed; absent in older runs
     own: NotRequired[OwnFaults]  # absent if the faults were injected
+    last_entry: NotRequired[Integer]  # when the monitor's last line or row came; absent or 0 if unknown
+    other_readings: NotRequired[list[LineReading]]  # of own faults, if some lines may or may not be new
+
+
+LineDoubt = Literal[
+    "recurring",  # an id came again without an alarm of its own; the other reading takes it for the same fault
+    # The other reading takes these for new:
+    "returned",  # entries came back after their source had dropped them
+    "history",  # a command's first entries came together
+    "reprinted",  # entries came again together, in the same order
+]
+
+
+class LineReading(TypedDict):
+    """What a run of own faults observed if its doubtful lines mean the other thing."""
+
+    doubt: LineDoubt
+    source: Text  # the name of the log that has them
+    entries: Integer
+    observations: Observations
 
 
 class Injection(TypedDict):

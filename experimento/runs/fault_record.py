@@ -152,6 +152,7 @@ class FaultRecord:
     stray_chance: float = 0.0  # that the pairing gave an alarm to a fault which the monitor missed
     unsure_alarms: int = 0  # they have no fault, and yet may not be false
     is_buffered: bool = False  # faults or alarms arrived in blocks
+    last_entry: int = 0  # of the monitor's log; 0 if unknown
 
     @property
     def failures(self) -> Transitions:
@@ -198,6 +199,7 @@ def build_fault_record(observations: Observations) -> FaultRecord:
         hold=observations.get("hold", 0),
         poll=observations["poll"],
         is_unchecked=observations.get("unchecked", False),
+        last_entry=observations.get("last_entry", 0),
     )
     if own is None:
         return record

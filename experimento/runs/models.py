@@ -179,6 +179,7 @@ class RunPlan(TypedDict, total=False):
     are_problems_masked: bool  # absent in earlier releases, whose problems quote the values of exceptions
     # Only in a summary, which derives them from the requests.
     accepted_statuses: dict[Text, Integer]  # the accepted requests by HTTP status; absent unless one is an error
+    error_marks: Text  # a sentence about the accepted responses that have a mark of an error
     sufficient_deadline: Integer  # seconds that all finished work met, if the default deadline spoils a verdict
 
 
@@ -220,6 +221,13 @@ class StoredDiagnosis(TypedDict):
     names: NotRequired[dict[Text, Text]]
 
 
+class SilentWitness(TypedDict):
+    """A witness that gained nothing after some moment, before which no lost request was made."""
+
+    name: Text
+    last_entry: Integer
+
+
 class Reconciliation(TypedDict, total=False):
     """`reconciliation.json`: accepted checks counted by final state (`End`), and the findings."""
 
@@ -230,10 +238,12 @@ class Reconciliation(TypedDict, total=False):
     in_flight: Integer | None
     lost_checks: Integer | None  # accepted, but unknown to every witness
     cut: Integer | None  # the evidence does not show their final state
+    lost_if_accepted: Integer  # those of `unanswered` that left no work, and whose response had a mark of an error
     lost: StoredFinding
     duplicated: StoredFinding
     unexpected: StoredFinding
     altered: StoredFinding
+    silent_witness: SilentWitness
     partial: bool  # a source is incomplete in a way that cannot be tied to single requests
     unchecked: dict[
         Text, Integer
@@ -262,6 +272,7 @@ class RecordLine(TypedDict):
     excused: NotRequired[Integer | None]
     new_connection: NotRequired[bool | None]
     after_success: NotRequired[bool | None]
+    success_if: NotRequired[Text | None]
 
 
 class FaultTimes(TypedDict):

@@ -89,7 +89,7 @@ class Record(NamedTuple):
     done: int | None
     outcome: RequestOutcome
     code: int | None  # HTTP status, None without an answer
-    reason: str | None = None  # why it was not accepted, for a person to read
+    reason: str | None = None  # why it was not accepted, or its mark of an error, for a person to read
     user: int | None = None  # the virtual user that sent it, in a closed load
     client_limit: bool = False  # a limit of the load generator ended it: it is no evidence for or against the service
     lag: int = 0  # microseconds of its latency that the load generator caused; 0 if negligible
@@ -99,6 +99,7 @@ class Record(NamedTuple):
     excused: int = 0  # microseconds that are no latency: the load chose to reconnect, or to try expired credentials
     new_connection: bool = False  # it opened the replacement of a connection that the load had closed
     after_success: bool = False  # it failed on a connection that had carried an accepted request
+    success_if: str | None = None  # it was accepted with a mark of an error, which this condition of `where` refuses
 
     @property
     def lateness(self) -> int:

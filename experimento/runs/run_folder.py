@@ -95,6 +95,11 @@ class Run:
             rows = [row for row in rows if not start <= row.intended < end]
         return rows
 
+    @cached_property
+    def has_error_marks(self) -> bool:
+        """Whether some accepted response may be a failure, by what its body says."""
+        return any(record.success_if for record in self.records)
+
     @property
     def reconciled(self) -> bool:
         """Whether the final states of the accepted checks are known."""

@@ -21,7 +21,10 @@ _FIGURES: dict[str, Callable[..., str]] = {
     "figure": figures.figure,
     "percent": figures.percent,
 }
-_STORED_ONLY = (N_("el testigo terminó con {code}: {why}"),)  # earlier runs have it, so the catalogue must keep it
+_STORED_ONLY = (  # earlier runs have them, so the catalogue must keep them
+    N_("el testigo terminó con {code}: {why}"),
+    N_("responde 200 con una página HTML a cualquier id; ¿es una página de inicio de sesión?"),
+)
 _JOINED = "joined"
 _CAUSES = ("why", "what")  # arguments that may hold any error's text
 _MAX_DIGITS = 20

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import starmap
 from pathlib import Path
 from typing import NamedTuple, cast
+from urllib.parse import urlencode
 
 import orjson
 
@@ -55,7 +56,8 @@ def open_ledger(logs_dir: Path) -> Iterator[sqlite3.Connection]:
     path = logs_dir.resolve() / LEDGER
     try:
         files.stat_regular(path)
-        with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True, timeout=10, isolation_level=None)) as db:
+        options = urlencode({"mode": "ro", **files.spare_sqlite_index(path)})
+        with closing(sqlite3.connect(f"{path.as_uri()}?{options}", uri=True, timeout=10, isolation_level=None)) as db:
             db.execute("BEGIN")
             yield db
     except FileNotFoundError:

@@ -7,9 +7,12 @@ the source is given, and never the system's own timestamps.
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, Protocol
 
-from comun.i18n.language import _
+from comun.config.durations import spoken
+from comun.errors import ConfigurationError
+from comun.i18n.language import N_, _
 
 Clock = Callable[[], int]
+LONGEST_BACKLOG = 10.0  # seconds
 
 
 class Entry(NamedTuple):
@@ -18,6 +21,7 @@ class Entry(NamedTuple):
     text: str
     earliest: int
     latest: int
+    may_be_old: bool = False  # the source had this text before, and dropped it: it may have been rebuilt
 
 
 class Gap(NamedTuple):
@@ -41,6 +45,34 @@ class Reading(NamedTuple):
     unfinished: Entry | None = None
     problem: str = ""  # why the source cannot be read now
     is_missing: bool = False  # the problem is only that its file does not exist, so it is empty
+    is_behind: bool = False  # more has been written than one reading takes
+
+
+class Flood(ConfigurationError):
+    """Raised when a source has more lines than a run can read, as from `yes`."""
+
+    def __init__(self, name: str, why: str) -> None:
+        message = N_("«{name}» da demasiadas líneas: {why}. Haga que escriba solo una por cada fallo o alarma")
+        super().__init__(_(message, name=name, why=why))
+
+
+class Backlog:
+    """Limits the time for which a source may stay ahead of its readings."""
+
+    def __init__(self, name: str, now: Clock) -> None:
+        self._name = name
+        self._now = now
+        self._since: int | None = None
+
+    def note(self, reading: Reading) -> None:
+        """Raises Flood."""
+        if not reading.is_behind:
+            self._since = None
+        elif self._since is None:
+            self._since = self._now()
+        elif self._now() - self._since > LONGEST_BACKLOG * 1e6:
+            why = _("lleva {time} dándolas más deprisa de lo que se leen", time=spoken(LONGEST_BACKLOG))
+            raise Flood(self._name, why)
 
 
 class Source(Protocol):

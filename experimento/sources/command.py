@@ -17,7 +17,7 @@ from comun.reasons import describe_error
 from comun.shell import end_command, start_command
 from comun.text import clean
 from experimento.output.error_masking import mask_output
-from experimento.sources import Clock, Reading
+from experimento.sources import Backlog, Clock, Reading
 from experimento.sources.lines import LineSplitter, strip_colours
 from experimento.sources.polling import Listing
 
@@ -28,7 +28,8 @@ _MOST_EARLIER = 100_000  # of those lines that are kept
 _BLOCK = 1 << 16  # bytes of one read from a pipe
 _MOST_BLOCKS = 4_096  # that wait to be taken; after that the command waits
 _PAUSE = 0.005  # seconds
-_TAIL = re.compile(r"\btail\b(?:[ =]+(?:-n|--lines|-)?[ =]*(?P<lines>\d+))?", re.IGNORECASE)  # also `--tail`, `-Tail`
+# Also `--tail` and `-Tail`.
+_TAIL = re.compile(r"\btail\b(?:(?: +-[fq]+)?[ =]+(?:-[fq]*n|--lines|-)?[ =]*(?P<lines>\d+))?", re.IGNORECASE)
 _TAIL_LINES = 10  # by default
 _GREP = re.compile(r"\b(?:[efz]?grep|findstr)\b")
 # As the usual tools and databases say it, in English and in Spanish.
@@ -112,6 +113,7 @@ class EndingCommand:
         self._timeout = timeout
         self._running = threading.Lock()
         self._is_closed = False
+        self.prints_only_errors = False  # its latest run succeeded, and wrote to stderr alone
 
     def run(self) -> bytes:
         """Return its output. Raises ConfigurationError if it fails, and StoreUnavailable if it takes too long."""
@@ -155,6 +157,7 @@ class EndingCommand:
                 is_missing = not output and any(map(_NOT_THERE.search, [*lines, unfinished]))
                 why = _describe_exit(self._name, code, last_line, self._command, self._folder)
                 raise (MissingInput if is_missing else ConfigurationError)(why)
+        self.prints_only_errors = not (output.strip() or self._lists_errors) and bool(errors or process.errors.take(1))
         return bytes(output)
 
 
@@ -201,9 +204,14 @@ class FollowedCommand:
         self._process.close()
 
     def _collect_earlier(self) -> None:
+        """Raises Flood."""
+        backlog = Backlog(self._name, self._now)
         while True:
-            self._earlier.extend(entry.text for entry in self._read(_PAUSE).entries)
-            if self._process.has_ended or time.monotonic() >= self._started + self._choose_wait():
+            reading = self._read(_PAUSE)
+            backlog.note(reading)
+            self._earlier.extend(entry.text for entry in reading.entries)
+            has_waited = time.monotonic() >= self._started + self._choose_wait()
+            if self._process.has_ended or (has_waited and not reading.is_behind):
                 return
             time.sleep(_PAUSE)
 
@@ -226,6 +234,7 @@ class FollowedCommand:
             [entry for entry in entries if entry is not self._earlier_line],
             unfinished=None if unfinished is self._earlier_line else unfinished,
             problem=self._explain_exit(code) if is_drained and code is not None else "",
+            is_behind=not is_drained,
         )
 
     def _explain_exit(self, code: int) -> str:
@@ -233,6 +242,12 @@ class FollowedCommand:
         if _has_found_nothing(self._command, code, self._last_line):
             return joined(why, "; ", _("si solo es que aún no hay coincidencias, añádale «|| exit 0», o use «log»"))
         return why
+
+
+def omits_history(command: str) -> bool:
+    """Return whether a command asks for no earlier line, as `docker compose logs -f --tail 0` does."""
+    tails = [*_TAIL.finditer(command)]
+    return bool(tails) and all(tail["lines"] == "0" for tail in tails)
 
 
 def _has_found_nothing(command: str, code: int, last_line: str) -> bool:

@@ -32,6 +32,7 @@ class LogFile:
 
     A file that starts anew may start with old lines, as after `tail -n 4000 log > new; mv new log`. So the known lines
     of its first moments are dropped. One might be a new line with the same text, so that is a gap.
+    Known lines that come later, before any unknown one, may be old or new.
     """
 
     def __init__(self, path: Path, now: Clock, history: int | None = None) -> None:
@@ -80,9 +81,10 @@ class LogFile:
         except OSError as exc:
             return Reading(self._until, entries, gaps, problem=describe_error(exc))
         is_missing = bool(problem) and not os.path.lexists(self._path)
-        if (is_missing or not problem) and not any(file.is_behind for file in self._files):
+        is_behind = any(file.is_behind for file in self._files)
+        if (is_missing or not problem) and not is_behind:
             self._until = started
-        return Reading(self._until, entries, gaps, self._get_unfinished(), problem, is_missing)
+        return Reading(self._until, entries, gaps, self._get_unfinished(), problem, is_missing, is_behind)
 
     def close(self) -> None:
         while self._files:
@@ -134,6 +136,7 @@ class LogFile:
         now = self._now()
         if file.starts_anew:
             self._known.start_file()
+            file.may_be_rebuilt = not file.follows_rename
         file.note_reading(data, self._until, now)
 
         # A line that is unknown may still be a copy, of one that came just before the file started anew.
@@ -149,6 +152,10 @@ class LogFile:
             if len(new_entries) < len(entries):
                 gaps.append(self._make_gap(entries[0].earliest))
             entries = new_entries
+        if entries and file.may_be_rebuilt:
+            returned = self._known.count_returned([entry.text for entry in entries])
+            file.may_be_rebuilt = returned == len(entries)
+            entries[:returned] = [entry._replace(may_be_old=True) for entry in entries[:returned]]
         self._known.add(entry.text for entry in entries)
         if data and (line := file.lines.unfinished) and self._is_repeated(line, file):
             gaps.append(self._make_gap(line.earliest))
@@ -221,6 +228,13 @@ class _KnownLines:
         self._has_copies |= any(are_known)
         return are_known
 
+    def count_returned(self, lines: Sequence[str]) -> int:
+        """Count the first of these lines that an earlier file had. No more can return than there were."""
+        earlier = np.frombuffer(self._hashes, np.int64)[: self._file_from]
+        room = max(0, 2 * self._file_from - len(self._hashes))
+        are_known = np.isin(list(map(hash, lines[:room])), earlier)
+        return int(np.append(are_known, False).argmin())
+
     def ends_with_any(self, lines: Iterable[str]) -> bool:
         return not set(map(hash, lines)).isdisjoint(self._hashes[-_LAST_LINES:])
 
@@ -237,6 +251,7 @@ class _OpenFile:
         self.replaced_after = 0  # the last reading before that
         self.may_repeat_until = -1  # lines up to this time may be old ones
         self.may_be_refilled = False  # so may its next lines, if many come at once
+        self.may_be_rebuilt = False  # it started anew, and all its lines are known ones
         self.grew_at = 0
         self.is_behind = False  # the last reading did not reach the end
         self.is_newly_replaced = False

@@ -30,6 +30,7 @@ class PolledSource:
         self._until = now()
         self._previous: Counter[str] | None = None
         self._previous_texts: Sequence[str] = ()
+        self._dropped = Counter[str]()  # what it has listed, and no longer does
         self._uniform_since: int | None = None  # a full tail has had only equal lines since then
         self._unfinished: Entry | None = None
         self._earlier_line: Entry | None = None  # the unfinished line from before the first reading
@@ -69,11 +70,20 @@ class PolledSource:
         else:
             self._uniform_since = None
         new_texts = _list_appended(self._previous_texts, listing.entries) if listing.is_tail else None
-        if new_texts is None:
-            new_texts = [] if counts == self._previous else _list_last(listing.entries, counts - self._previous)
+        returned = Counter[str]()
+        if new_texts is None and counts != self._previous:
+            gained = counts - self._previous
+            returned = gained & self._dropped
+            self._dropped -= returned
+            self._dropped += self._previous - counts
+            new_texts = _list_last(listing.entries, gained)
+        new_texts = new_texts or []
         self._previous = counts
         self._previous_texts = listing.entries
-        entries = [Entry(text, since, now) for text in new_texts]
+        entries = []
+        for text in new_texts:
+            entries.append(Entry(text, since, now, may_be_old=returned[text] > 0))
+            returned[text] -= 1
 
         waiting = self._unfinished
         if waiting and waiting.text in new_texts:  # it has got its ending, and is as old as its text
@@ -81,7 +91,10 @@ class PolledSource:
             entries = entries if waiting is self._earlier_line else [waiting, *entries]
             waiting = None
         if waiting is None or waiting.text != listing.unfinished:
-            self._unfinished = Entry(listing.unfinished, since, now) if listing.unfinished else None
+            if waiting:
+                self._dropped[waiting.text] += 1
+            last_line = Entry(listing.unfinished, since, now, may_be_old=listing.unfinished in self._dropped)
+            self._unfinished = last_line if listing.unfinished else None
         return Reading(started, entries, gaps, self._get_unfinished())
 
     def _get_unfinished(self) -> Entry | None:

@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from urllib.request import url2pathname
 
+from comun import files
 from comun.errors import ConfigurationError, StoreUnavailable, SuiteError
 from comun.i18n.language import _
 from comun.ids import to_bytes
@@ -34,11 +35,13 @@ _BATCH_SIZE = 500  # ids per query: older SQLite builds allow 999 parameters
 _BARE_UUID = (32, 36)  # characters, without and with hyphens
 _FORMS: tuple[_Form, ...] = (*TEXT_FORMS, to_bytes)
 _SQLITE_HEADER = 100  # bytes, with a counter of the commits
+_FORMAT_VERSIONS = slice(18, 20)  # in that header; both are 2 in WAL mode
 _SQLITE_STEPS = 1_000_000  # of a query, between two looks at the clock
 _IN_IDS = re.compile(r"\bIN\s*(?::ids\b|\(\s*:ids\s*\))", re.IGNORECASE)
 _LIMIT = re.compile(r"\s(?:LIMIT\s+\d+|FETCH\s+FIRST\s+\d+\s+ROWS\s+ONLY)\s*;?\s*$", re.IGNORECASE)
 # As SQLite, PostgreSQL, MySQL, SQL Server and Oracle report it.
 _NO_TABLE = re.compile(r"no such table|\b(?:42P01|42S02|ORA-00942)\b|\(1146,")
+_INDEX_CHANGED = re.compile(r"unable to open|readonly database|disk I/O|locking protocol|malformed")
 # SQLAlchemy ends a password at its first `@`.
 _AT_IN_PASSWORD = re.compile(r"[\w+]+://[^:/]*:[^@]*@(?:[^@/?]*@|[^@=]*@[^@/]*/)")
 _DRIVERS = {  # module → package, where they differ
@@ -201,7 +204,19 @@ def read_database[Result](
     With `during_load`, SQLite is read without locks unless it is in WAL mode, so `read` may see half of a commit.
     Raises StoreUnavailable after `timeout` seconds, and ConfigurationError, which omits the address.
     """
-    url = _resolve_url(database, folder, during_load=during_load)
+    for _attempt in range(_ATTEMPTS):
+        url = _resolve_url(database, folder, during_load=during_load)
+        try:
+            return _read_in_thread(url, read, timeout)
+        except ConfigurationError as exc:  # the last writer may have just closed the database, and removed its index
+            if "readonly_shm" not in url or not _INDEX_CHANGED.search(str(exc)):
+                raise
+            failure = exc
+        time.sleep(_PAUSE)
+    raise failure
+
+
+def _read_in_thread[Result](url: str, read: Callable[[Any], Result], timeout: float) -> Result:
     deadline = time.monotonic() + timeout
     result = Future[Result]()
 
@@ -264,7 +279,9 @@ def _resolve_url(database: str, folder: Path, *, during_load: bool) -> str:
     if not os.path.exists(file):  # noqa: PTH110 - Path.exists raises for a name that is too long
         raise MissingTable(_("la base de datos no existe: {path}", path=file))
     options = dict(parse_qsl(database.partition("?")[2])) | {"mode": "ro", "uri": "true"}
-    if during_load and not _has_wal(file):
+    if _has_wal(file):
+        options |= files.spare_sqlite_index(file)
+    elif during_load or _is_in_wal_mode(file):  # a plain reading would create the index, just as a writer may
         options["immutable"] = "1"
     path = quote(quote(str(file)))  # decoded twice: by SQLAlchemy, then by SQLite
     return f"{database.partition(':')[0]}:///file:{path}?{urlencode(options)}"
@@ -279,7 +296,17 @@ def _find_sqlite_file(database: str, folder: Path) -> Path | None:
 
 def _has_wal(file: Path) -> bool:
     """Return whether a database is open in WAL mode, where readers stop no writer. Otherwise its file has every row."""
-    return os.path.exists(f"{os.path.realpath(file)}-wal")  # noqa: PTH110 - as above
+    try:
+        log_size = Path(f"{os.path.realpath(file)}-wal").stat().st_size
+    except OSError:
+        return False
+    return bool(log_size or files.spare_sqlite_index(file))  # a reader may have left an empty log behind
+
+
+def _is_in_wal_mode(file: Path) -> bool:
+    with suppress(OSError), file.open("rb", buffering=0) as stream:
+        return stream.read(_SQLITE_HEADER)[_FORMAT_VERSIONS] == b"\2\2"
+    return False
 
 
 def _read_consistently(database: str, folder: Path, select: Callable[[Any], list[Row]]) -> list[Row]:

@@ -25,6 +25,7 @@ from experimento.system.reading import System
 from experimento.system.request import answers
 from experimento.system.request.answers import REASON_KEPT, Answer, describe_client_limit
 from experimento.system.request.counted_value import ValueReader
+from experimento.system.request.error_marks import ErrorMarkReader, reads_error_marks
 from experimento.workload.refusals import RefusalLog
 from experimento.workload.transports.http import HttpAttempt, HttpTransport, HttpTransportFactory
 from experimento.workload.turnover import Turn, Turnover
@@ -164,6 +165,8 @@ class LoadClient:
         place = self._request_table.id
         self._publications = Publications(system.journals, place.task, place.within) if place and place.task else None
         self._value_reader = ValueReader(pointer) if (pointer := self._request_table.count_by) else None
+        is_body_open = reads_error_marks(self._request_table) and not system.is_suite
+        self._mark_reader = ErrorMarkReader(system.tables.put, mask) if is_body_open else None
         self._has_setup = bool(system.tables.setup)
         self._timeout = timeout
         self._idle_transports = lines
@@ -316,7 +319,9 @@ class LoadClient:
         record = Record(request_id, *times, outcome, answer.code, why, user, client_limit=limited, lag=lag)
         if self._value_reader:
             record = self._value_reader.add_value(record, answer)
-        if outcome is not RequestOutcome.ACCEPTED:
+        if self._mark_reader and outcome is RequestOutcome.ACCEPTED:
+            record = self._mark_reader.revise(record, answer)
+        if record.outcome is not RequestOutcome.ACCEPTED:
             return record
 
         http.record_served()
@@ -330,7 +335,7 @@ class LoadClient:
     def _is_refused(self, answer: Answer) -> bool:
         """Return whether a response is a refusal by its status or its content, whatever id it is given."""
         outcome, _request_id, _why = answers.read_answer(answer, self._request_table, made="any id")
-        return outcome is RequestOutcome.REFUSED
+        return outcome is RequestOutcome.REFUSED or bool(self._mark_reader and self._mark_reader.is_refusal(answer))
 
     def _describe_signed_out(self, answer: Answer) -> str:
         code = answer.diverted or answer.code

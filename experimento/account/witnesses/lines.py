@@ -31,7 +31,10 @@ class CommandWitness(EffectSource):
         self._command = EndingCommand(command, folder, "[[witness]] command", lists_errors=False, timeout=timeout)
 
     def __call__(self, ids: Collection[str]) -> Effects:
-        return self._run()(ids)
+        effects = self._run()(ids)
+        if self._command.prints_only_errors:  # `docker logs` prints a Celery worker's lines there
+            effects.hint = _("solo escribe en stderr, que no se lee; añada 2>&1 a la orden, antes de cualquier «|»")
+        return effects
 
     def read_earlier(self) -> WitnessReader:
         try:

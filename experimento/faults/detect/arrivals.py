@@ -2,18 +2,22 @@
 
 from collections.abc import Sequence
 
+from comun.i18n.figures import count
+from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from comun.secrets import mask
+from experimento.faults.detect.newness import SourceLines
 from experimento.faults.detect.pairing import Arrival
 from experimento.faults.observers import SHOWN, ReportedState
 from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
 from experimento.faults.observers.observer import BLIND, StateObserver
-from experimento.sources import Clock, Entry, Gap, add_gaps
+from experimento.sources import Clock, Entry, Flood, Gap, add_gaps
 from experimento.sources.lines import LinePattern
 
 # Characters in one reading. The smallest usual buffer has 4,096 bytes, of which UTF-16 leaves fewer.
 _BUFFERFUL = 3_500
 _LEAST_BUFFERFUL = 1_200  # a traceback may be as long, so this counts only in a log that never grows by less
+_MOST_LINES = 200_000  # that match in one run; twenty for each of the most faults that it keeps
 
 
 class LogObserver:
@@ -38,6 +42,10 @@ class LogObserver:
         return quote_line(self.log.split_id(self._last_line)[1])
 
     @property
+    def last_entry(self) -> int:
+        return self.log.last_entry
+
+    @property
     def gaps(self) -> list[Gap]:
         """A log that can be read again has lost nothing by its failure."""
         return [*self._gaps, Gap(self._read_at, self._now(), self.problem)] if self.problem else self._gaps
@@ -49,7 +57,7 @@ class LogObserver:
                 events.add_earlier(text)
 
     def poll(self, patience: int = BLIND) -> None:
-        """Read the log once. A failure that is shorter than `patience` is no problem. Raises SlowPattern."""
+        """Read the log once. A failure that is shorter than `patience` is no problem. Raises SlowPattern or Flood."""
         reading = self.log.read()
         now = self._now()
         self._weigh(reading.entries)
@@ -96,10 +104,14 @@ class LoggedEvents:
         """Return the matching lines. Without ids, a "down" that is repeated before the next "up" is no new one."""
         last_lines = []
         if (entry := self.observer.unfinished) and (name := self._find_id(entry.text)) is not None:
-            last_lines.append(Arrival(entry.earliest, entry.latest, name))
+            last_lines.append(Arrival(entry.earliest, entry.latest, name, may_be_old=entry.may_be_old))
         if by_id or not self.has_said_up:
             return [*self._lines, *last_lines]
         return [*self._changes, *([] if self._is_down else last_lines)]
+
+    def list_lines(self, *, by_id: bool) -> SourceLines:
+        log = self.observer.log
+        return SourceLines(log.name, self.list_arrivals(by_id=by_id), self.earlier_ids, log.may_print_history)
 
     def add_earlier(self, text: str) -> None:
         if (name := self._find_id(text)) is not None:
@@ -110,7 +122,9 @@ class LoggedEvents:
 
     def add(self, entry: Entry, *, is_in_bulk: bool) -> None:
         if (name := self._find_id(entry.text)) is not None:
-            self._lines.append(Arrival(entry.earliest, entry.latest, name, is_in_bulk))
+            self._lines.append(Arrival(entry.earliest, entry.latest, name, is_in_bulk, entry.may_be_old))
+            if len(self._lines) > _MOST_LINES:
+                raise Flood(self.observer.name, _("más de {n} coinciden con su expresión", n=count(_MOST_LINES)))
             if not self._is_down:
                 self._changes.append(self._lines[-1])
             self._is_down = True
@@ -135,7 +149,6 @@ class ReportedEvents:
     """The moments at which a URL or a target of the suite began to say "down"."""
 
     has_ids = False
-    earlier_ids = frozenset[str]()
     earlier_count = 0
 
     def __init__(self, observer: StateObserver) -> None:
@@ -150,3 +163,6 @@ class ReportedEvents:
     def list_arrivals(self, *, by_id: bool) -> list[Arrival]:
         changes = self.observer.changes
         return [Arrival(change.after, change.at) for change in changes if change.state is ReportedState.DOWN]
+
+    def list_lines(self, *, by_id: bool) -> SourceLines:
+        return SourceLines(self.observer.name, self.list_arrivals(by_id=by_id))

@@ -113,6 +113,7 @@ def run_detection(fault: ActiveFault, repeat: RepeatPlan, load: Load, seconds: f
         # The load goes on until it can show the recovery from the last repetition.
         recovery_visible_at = now() + (STABLE_TIME + SPAN) * bool(repetitions)
         repeater.watch(is_over)
+        observations["last_entry"] = observer.last_entry
         until = recovery_visible_at if is_cut_short() else max(earliest, recovery_visible_at)
     while load.is_running and now() < until:
         time.sleep(_HTTP_POLL)

@@ -6,12 +6,14 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents
 from experimento.faults.detect.detection import create_observations
+from experimento.faults.detect.newness import LeftOut, NewLines, select_new_lines
 from experimento.faults.detect.pairing import (
     SECOND,
     Arrival,
@@ -19,7 +21,6 @@ from experimento.faults.detect.pairing import (
     Pairing,
     PairingRules,
     Standing,
-    drop_reprints,
     measure_union,
     pair_lines,
 )
@@ -31,7 +32,7 @@ from experimento.faults.plan import FaultPeriod, RepeatPlan
 from experimento.faults.target import Target, require_application
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs import detection
-from experimento.runs.detection import FalseAlarm, Observations, Obstacle, Repetition, Sighting
+from experimento.runs.detection import FalseAlarm, LineReading, Observations, Obstacle, Repetition, Sighting
 from experimento.sources import Clock
 from experimento.sources.lines import LinePattern
 from experimento.system.file.fault_tables import CommandFault, Monitor
@@ -150,7 +151,6 @@ class Recorder:
             has_ids=logs.has_ids,
             is_one_log=len(logs.observers) == 1,
             timeout=round(repeat.timeout * SECOND) if repeat.timeout else None,
-            earlier_alarm_ids=logs.alarms.earlier_ids,
             lasts=round(fault.lasts * SECOND),
             limit=round((repeat.limit or 0) * SECOND),
         )
@@ -171,13 +171,40 @@ class Recorder:
     def observe(self, start: int, end: int, until: int) -> tuple[Observations, bool]:
         """Return the observations from `start` to `end`, and whether reading beyond `until` would add nothing."""
         logs = self._logs
-        faults, alarms = (self._list_lines(events) for events in (logs.faults, logs.alarms))
+        faults, alarms = (events.list_lines(by_id=logs.has_ids) for events in (logs.faults, logs.alarms))
+        select_lines = partial(select_new_lines, faults, alarms, start)
+        rules = replace(self._rules, end=end, until=until)
+        lines = select_lines()
+        observations, pairing = self._observe_lines(lines, rules)
+        self.patience = pairing.patience
+
+        doubts = dict(lines.left_out)
+        if recurring := pairing.count_recurring():
+            doubts["recurring"] = LeftOut(faults.name, recurring)
+        for doubt, (source, entries) in doubts.items():
+            other_rules = replace(rules, joins_recurring=doubt == "recurring")
+            other, _pairing = self._observe_lines(select_lines(doubt), other_rules)
+            del other["repetitions"][MOST_REPETITIONS:]  # a table that was rebuilt may return all its rows at once
+            reading: LineReading = {"doubt": doubt, "source": source, "entries": entries, "observations": other}
+            observations.setdefault("other_readings", []).append(reading)
+
+        # A fault of the last moments is ignored while its alarm may still come, so look at the lines themselves.
+        last_fault = max((line.at for line in lines.faults if line.at <= end), default=0)
+        is_last_answered = not last_fault or any(fault.last_at >= last_fault for fault in pairing.faults)
+        are_all_paired = all(event.standing is Standing.PAIRED for event in (*pairing.faults, *pairing.alarms))
+        return observations, (is_last_answered and are_all_paired) or until >= end + pairing.patience
+
+    def _observe_lines(self, lines: NewLines, rules: PairingRules) -> tuple[Observations, Pairing]:
+        logs = self._logs
+        faults, alarms = lines.faults, lines.alarms
+        start, end = min(lines.start, rules.end), rules.end
         fault_gaps, alarm_gaps = (
             [gap for gap in events.observer.gaps if gap.end > start] for events in (logs.faults, logs.alarms)
         )
-        rules = replace(self._rules, start=start, end=end, until=until, fault_gaps=fault_gaps, alarm_gaps=alarm_gaps)
+        rules = replace(
+            rules, start=start, fault_gaps=fault_gaps, alarm_gaps=alarm_gaps, earlier_alarm_ids=lines.earlier_alarm_ids
+        )
         pairing = pair_lines(faults, alarms, rules)
-        self.patience = pairing.patience
         fault_times = [fault.at for fault in pairing.faults]
         doubt = self._doubt_patterns(faults, alarms)
         stopped = self._find_lack_of_faults(pairing)
@@ -199,6 +226,7 @@ class Recorder:
             "healthy": max(0, pairing.healthy - unwatched) if shows_false_alarms else 0,
             "blind": blind,
             "stopped": stopped,
+            "last_entry": logs.alarms.observer.last_entry,
             "own": {
                 "source": logs.table.source,
                 "name": logs.faults.observer.name,
@@ -213,14 +241,7 @@ class Recorder:
                 "chance": 0.0 if doubt else pairing.chance,
             },
         }
-        # A fault of the last moments is ignored while its alarm may still come, so look at the lines themselves.
-        last_fault = max((line.at for line in faults if line.at <= end), default=0)
-        is_last_answered = not last_fault or any(fault.last_at >= last_fault for fault in pairing.faults)
-        are_all_paired = all(event.standing is Standing.PAIRED for event in (*pairing.faults, *pairing.alarms))
-        return observations, (is_last_answered and are_all_paired) or until >= end + pairing.patience
-
-    def _list_lines(self, events: LoggedEvents | ReportedEvents) -> Sequence[Arrival]:
-        return drop_reprints(events.list_arrivals(by_id=self._logs.has_ids), events.earlier_ids)
+        return observations, pairing
 
     def _find_lack_of_faults(self, pairing: Pairing) -> Obstacle | None:
         observer = self._logs.faults.observer

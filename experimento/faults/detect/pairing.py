@@ -9,7 +9,8 @@ from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import pairwise
+from functools import partial
+from itertools import groupby, pairwise, takewhile
 from math import inf
 from statistics import fmean, median
 from typing import NamedTuple
@@ -20,10 +21,11 @@ from experimento.sources import Gap
 from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 
 SECOND = 1_000_000
+_DEFAULT_LASTS = SECOND  # lines of one id this close to its first are one fault, or one alarm
 _LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long before its fault
 _LEAST_PATIENCE = 10 * SECOND  # an alarm after the timeout may still be a late answer
-_BLOCK_GAP = 20_000  # the most between two lines of one block
-_BLOCK_SILENCE = 250_000  # the least before a block
+BLOCK_GAP = 20_000  # the most between two lines of one block
+BLOCK_SILENCE = 250_000  # the least before a block
 _EMPTY_READINGS = 5  # that silence, in readings: a slow query brings several rows at once without any buffer
 _LEAST_PAIRS = 5  # that show how long an alarm takes
 _LUCK = 0.005  # pairs that random alarms would give more often than this prove nothing
@@ -36,6 +38,7 @@ class Arrival(NamedTuple):
     at: int
     id: str = ""
     is_in_bulk: bool = False  # it was read with a bufferful of text
+    may_be_old: bool = False  # as in `Entry`
 
 
 class Standing(Enum):
@@ -48,7 +51,7 @@ class Standing(Enum):
     IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class LogEvent:
     """A fault or an alarm, of one line or several."""
 
@@ -58,6 +61,7 @@ class LogEvent:
     standing: Standing = Standing.ALONE
     answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
     may_share_alarm: bool = False  # the alarm of another fault may have answered this one too
+    is_recurring: bool = False  # an earlier fault had its id, so without an alarm it may be that one again
     gap: Gap | None = None  # in which its partner may be
 
     @property
@@ -80,6 +84,7 @@ class PairingRules:
     fault_gaps: Sequence[Gap] = ()
     alarm_gaps: Sequence[Gap] = ()
     earlier_alarm_ids: Collection[str] = ()  # of the alarms from before the run
+    joins_recurring: bool = False  # a recurring id without an alarm of its own is no new fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,17 +100,23 @@ class Pairing:
     healthy: int  # time in which a false alarm would have been seen
     chance: float  # that a fault which the monitor missed was paired all the same
 
+    def count_recurring(self) -> int:
+        """Count the faults without an alarm that may be earlier ones again."""
+        return sum(fault.is_recurring and fault.answer is None for fault in self.faults)
+
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
     """Pair the lines of both logs, each in order of arrival."""
     faults, is_by_id = _list_faults(fault_lines, rules)
-    alarms = _merge_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), 0, burst=SECOND if is_by_id else 0)
+    burst = min(rules.lasts or _DEFAULT_LASTS, _DEFAULT_LASTS) if is_by_id else 0
+    alarms = _merge_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), 0, burst)
     timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
     patience = max(_LEAST_PATIENCE, 2 * timeout)
     buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
 
     if is_by_id:
-        _pair_by_id(faults, alarms, None if buffered_logs else rules.timeout)
+        limit = None if buffered_logs else rules.timeout
+        _pair_by_id(faults, alarms, limit, window=limit or (patience if rules.lasts else inf), lead=max(_LEAD, burst))
         timeout = rules.timeout or patience
     elif not buffered_logs:
         _pair_by_arrival(faults, alarms, timeout, Standing.PAIRED)
@@ -113,6 +124,9 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         _pair_by_arrival(faults, alarms, patience, Standing.LATE)
         if rules.timeout is None and _may_be_merely_slow(faults, alarms, patience, rules.end):
             _mark_alone([*faults, *alarms], Standing.LATE)
+
+    if rules.joins_recurring:
+        _mark_alone((fault for fault in faults if fault.is_recurring), Standing.IGNORED)
 
     start, end = rules.start, rules.end
     if not buffered_logs:
@@ -140,43 +154,31 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance)
 
 
-def drop_reprints(lines: Sequence[Arrival], earlier_ids: Collection[str]) -> Sequence[Arrival]:
-    """Return each new id's first line if a log prints its lines again and again, as a loop around a query does.
-
-    Reprinted lines come together, each after the same line as the last time. The faults of components do not.
-    """
-    first_lines: dict[str, Arrival] = {}
-    predecessors: dict[str, str] = {}
-    reprinted = 0
-    has_grown = False  # an id was new after another had come again
-    for index, line in enumerate(lines):
-        previous = lines[max(0, index - 1)]
-        if line.id not in first_lines:
-            has_grown = index > len(first_lines)
-            first_lines[line.id] = line
-        elif predecessors[line.id] == previous.id != line.id and line.at - previous.at <= _BLOCK_GAP:
-            reprinted += 1
-        predecessors[line.id] = previous.id
-    if 3 * reprinted <= len(lines) - len(first_lines):
-        return lines
-    if not has_grown:  # old lines, or components that fail in turns: neither can be counted
-        return []
-    first_print_end = lines[0].at + SECOND
-    return [line for line in first_lines.values() if line.id not in earlier_ids or line.at > first_print_end]
-
-
 def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[LogEvent], bool]:
-    """Return the faults, and whether they are paired by id. A fault's id counts once."""
-    events = _merge_lines(lines, rules.lasts, burst=SECOND)
-    if not _do_ids_name_faults(events) or (rules.lasts and not rules.has_ids):
+    """Return the faults, and whether they are paired by id. The file's `lasts` decides which lines are one fault."""
+    faults = _merge_lines(lines, rules.lasts, burst=0 if rules.lasts else _DEFAULT_LASTS)
+    if not _do_ids_name_faults(faults) or (rules.lasts and not rules.has_ids):
         return _merge_lines(lines if rules.has_ids else _drop_ids(lines), rules.lasts), False
-    if _arrive_in_blocks(events):  # the lines of one fault may be in two blocks
-        events = _merge_lines(lines, rules.until - rules.start)
-    faults = [same_id[0] for same_id in _group_by_id(events).values()]
-    if not rules.has_ids:
-        for fault in faults:
+    is_buffered = _arrive_in_blocks(faults)
+    if is_buffered:
+        faults = _join_neighbours(faults)
+    seen_ids = set[str]()
+    for fault in faults:
+        fault.is_recurring = fault.line.id in seen_ids and (is_buffered or not rules.lasts)
+        seen_ids.add(fault.line.id)
+        if not rules.has_ids:
             fault.line = fault.line._replace(id="")
     return faults, rules.has_ids
+
+
+def _join_neighbours(events: Sequence[LogEvent]) -> list[LogEvent]:
+    """Join consecutive events of one id. The end of a buffer may have split the lines of a fault."""
+    joined = []
+    for _id, (first, *others) in groupby(events, key=lambda event: event.line.id):
+        first.last_at = max(event.last_at for event in (first, *others))
+        first.lines += sum(event.lines for event in others)
+        joined.append(first)
+    return joined
 
 
 def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
@@ -216,13 +218,13 @@ def _arrive_in_blocks(events: Sequence[LogEvent]) -> bool:
     """Return whether over a third came after a silence, and together with another or with a bufferful of text."""
     groups: list[list[LogEvent]] = []
     for event in events:
-        if not groups or event.at - groups[-1][-1].at > _BLOCK_GAP:
+        if not groups or event.at - groups[-1][-1].at > BLOCK_GAP:
             groups.append([])
         groups[-1].append(event)
     after_silence = groups[:1]
     for earlier, group in pairwise(groups):
         line = group[0].line
-        if line.at - earlier[-1].at >= max(_BLOCK_SILENCE, _EMPTY_READINGS * (line.at - line.after)):
+        if line.at - earlier[-1].at >= max(BLOCK_SILENCE, _EMPTY_READINGS * (line.at - line.after)):
             after_silence.append(group)
     together = sum(len(group) for group in after_silence if len(group) > 1)
     in_bulk = sum(event.line.is_in_bulk for group in after_silence for event in group)
@@ -241,16 +243,33 @@ def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]
     return groups
 
 
-def _pair_by_id(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int | None) -> None:
-    faults_by_id = {fault.line.id: fault for fault in faults}
+def _pair_by_id(
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int | None, *, window: float, lead: int
+) -> None:
+    """Give each alarm to the oldest unanswered fault of its id within the `window`, or else to the latest.
+
+    An id's first alarm may come before its fault. A later one may do so only by `lead`: a reminder about fault 7 must
+    not answer the fault 7 that follows a restart.
+    """
+    waiting_by_id = dict(_group_by_id(faults))
+    answered_ids = set[str]()
     for alarm in alarms:
-        if (fault := faults_by_id.get(alarm.line.id)) is None:
+        if (waiting := waiting_by_id.get(alarm.line.id)) is None:
             continue
-        if fault.answer:
+        begun = list(takewhile(partial(_has_begun, alarm.at + lead), waiting))
+        if not begun and alarm.line.id in answered_ids:
             alarm.standing = Standing.IGNORED
-        else:
-            is_late = timeout is not None and alarm.line.after > fault.last_at + timeout
-            _link(fault, alarm, Standing.LATE if is_late else Standing.PAIRED)
+            continue
+        timely = (fault for fault in begun if alarm.line.after <= fault.last_at + window)
+        fault = next(timely, begun[-1] if begun else waiting[0])
+        waiting.remove(fault)
+        answered_ids.add(alarm.line.id)
+        is_late = timeout is not None and alarm.line.after > fault.last_at + timeout
+        _link(fault, alarm, Standing.LATE if is_late else Standing.PAIRED)
+
+
+def _has_begun(time: int, fault: LogEvent) -> bool:
+    return fault.line.after <= time
 
 
 def _pair_by_arrival(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], window: int, standing: Standing) -> None:
@@ -320,7 +339,7 @@ def _allow_for_buffer(buffered: Sequence[LogEvent], others: Sequence[LogEvent], 
     """A log's first block begins before the run, and the partners of the other log's last lines are still unwritten."""
     flushes = [rules.start, *(event.at for event in buffered)]
     opening_end = next((flush for flush in flushes if flush > rules.start + _LEAST_PATIENCE), flushes[-1])
-    _excuse_until_pair([event for event in buffered if event.at < opening_end + _BLOCK_SILENCE], Standing.IGNORED)
+    _excuse_until_pair([event for event in buffered if event.at < opening_end + BLOCK_SILENCE], Standing.IGNORED)
     _excuse_until_pair([event for event in others if event.at < rules.start + _LEAST_PATIENCE], Standing.IGNORED)
 
     longest_wait = max(later - earlier for earlier, later in pairwise(flushes))

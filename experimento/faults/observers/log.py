@@ -9,8 +9,8 @@ from comun.inputs.id_spelling import id_text
 from comun.inputs.text_reader import MIB
 from comun.secrets import mask
 from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
-from experimento.sources import Clock, Entry, Gap, Reading, Source
-from experimento.sources.command import EndingCommand, FollowedCommand
+from experimento.sources import Backlog, Clock, Entry, Gap, Reading, Source
+from experimento.sources.command import EndingCommand, FollowedCommand, omits_history
 from experimento.sources.file import LogFile
 from experimento.sources.lines import LinePattern, strip_colours
 from experimento.sources.polling import BackgroundSource, Listing, PolledSource
@@ -27,8 +27,12 @@ _CELL_END = "\t"  # after the first column of a row
 class Log:
     """A source of lines. The cells of a row form a line, with spaces between them."""
 
-    def __init__(self, source: Source, name: str, *, has_rows: bool = False) -> None:
+    def __init__(self, source: Source, name: str, now: Clock, *, has_rows: bool = False, command: str = "") -> None:
         self.name = mask(name)
+        self.last_entry = 0  # when its latest line came; 0 if none has since the run began
+        self.may_print_history = False  # its earlier lines may still come, once the run has begun
+        self._command = command
+        self._backlog = Backlog(self.name, now)
         self.has_rows = has_rows
         self.is_missing = False  # its file does not exist
         self._source = source
@@ -48,10 +52,17 @@ class Log:
         except SuiteError as exc:
             self._first_problem = get_text(exc)
         self._has_lines = bool(lines)
+        is_followed = isinstance(self._source, FollowedCommand)
+        # A command that ends has printed all that it had, unless its pipe failed.
+        self.may_print_history = not omits_history(self._command) if is_followed else bool(self._command and not lines)
         return lines
 
     def read(self) -> Reading:
+        """Raises Flood."""
         reading = self._source.read()
+        self._backlog.note(reading)
+        if last_line := reading.unfinished or next(reversed(reading.entries), None):
+            self.last_entry = last_line.latest
         if self._first_problem:  # a reading in the background may not have failed yet
             reading = reading._replace(problem=reading.problem or self._first_problem)
             self._first_problem = ""
@@ -78,23 +89,24 @@ class Log:
 def open_log(table: CommandFault | Monitor, folder: Path, now: Clock, pause: float | None = None) -> Log:
     """Start reading a table's `log`, `sql` or `command`. Raises SuiteError."""
     if table.log:
-        return Log(LogFile(folder / table.log, now, _HISTORY), table.log)
+        return Log(LogFile(folder / table.log, now, _HISTORY), table.log, now)
     pause = pause or _PAUSE
     if table.sql:
         rows = PolledSource(lambda: _list_rows(table, folder), now)
-        return Log(BackgroundSource(rows, now, pause), _name_database(table.database), has_rows=True)
+        return Log(BackgroundSource(rows, now, pause), _name_database(table.database), now, has_rows=True)
 
     name = mask(shell.get_program_name(table.command))
     followed = FollowedCommand(table.command, folder, name, now)
     try:
         if not followed.is_listing():
             _require_pattern(table, followed)
-            return Log(followed, name)
+            return Log(followed, name, now, command=table.command)
     except BaseException:
         followed.close()
         raise
     command = EndingCommand(table.command, folder, name, lists_errors=True)
-    return Log(BackgroundSource(PolledSource(command.fetch, now, command.close), now, pause), name)
+    listings = PolledSource(command.fetch, now, command.close)
+    return Log(BackgroundSource(listings, now, pause), name, now, command=table.command)
 
 
 def _require_pattern(table: CommandFault | Monitor, command: FollowedCommand) -> None:
@@ -162,7 +174,7 @@ class MonitorLog:
         self._taken_line: Entry | None = None  # that line, once it has counted as whole
 
     def read(self) -> list[MonitorReport]:
-        """Raises SlowPattern."""
+        """Raises SlowPattern or Flood."""
         reading = self.log.read()
         entries = [entry for entry in reading.entries if entry != self._taken_line]
         waiting = self._waiting_line

@@ -54,6 +54,11 @@ class StateObserver:
         self._evidence = self._baseline = ""
         self._has_read = False
 
+    @property
+    def last_entry(self) -> int:
+        """When the last line of a log came; 0 for another source."""
+        return self._source.log.last_entry if isinstance(self._source, MonitorLog) else 0
+
     def poll(self) -> None:
         """Read the source once."""
         started = self._now()

@@ -68,7 +68,7 @@ class FaultRun:
     def recovery(self) -> int | None:
         """The microseconds to recover; None if that was not seen, or if there was no fault to recover from."""
         had_fault = self.fault.name != NOTHING and self.was_injected
-        if not (self.result and had_fault) or self.result.is_recovery_unclear:
+        if not (self.result and had_fault) or self.result.recovery_doubt:
             return None
         is_unmeasured = self.result.recovery == 0 and "service" in self.summary and lacks_work_times(self.summary)
         return None if is_unmeasured else self.result.recovery

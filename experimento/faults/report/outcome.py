@@ -7,6 +7,7 @@ from typing import Any
 
 import numpy as np
 
+from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.faults.catalogue import Fault
 from experimento.judgement.masking import DEFAULT_HOLD, NOTHING, list_fault_spans
@@ -18,6 +19,7 @@ from experimento.judgement.measures import (
     measure_run,
 )
 from experimento.judgement.periods import Periods, split_by_fault
+from experimento.judgement.readings import advise_on_marks, fail_marked_requests
 from experimento.judgement.summary import summarize
 from experimento.judgement.unmeasured import get_measured_count
 from experimento.judgement.witness_times import assume_earliest_ends, flag_borderline
@@ -71,7 +73,7 @@ class FaultResult:
     undecided: int = 0  # requests whose end is unknown, or that a limit of the load generator ended
     times: FaultTimes | None = None  # what divided the run into the three phases
     borderline: int = 0  # requests that the witnesses show neither on time nor late
-    is_recovery_unclear: bool = False  # it is within the limit only if the work ended before the witnesses showed it
+    recovery_doubt: str = ""  # why the recovery is within its limit by one reading of the evidence, and not by another
     has_phases: bool = True  # without them, no recovery was measured
 
     @property
@@ -112,7 +114,6 @@ def measure_result(
     accounting = summary["accounting"]
     required = next((wanted.share for wanted in requirements if wanted.metric is Metric.SERVICE), SERVICE)
     recovery = _measure_slowest_recovery(run, measures, times, required) if has_phases else None
-    earliest = assume_earliest_ends(run, measures)
     return FaultResult(
         name=fault.name,
         injected=injected,
@@ -136,10 +137,19 @@ def measure_result(
         times=times,
         borderline=int(flag_borderline(run, measures).sum()),
         has_phases=has_phases,
-        is_recovery_unclear=bool(run.ends)
-        and _is_within_limit(fault, _measure_slowest_recovery(run, earliest, times, required))
-        and not _is_within_limit(fault, recovery),
+        recovery_doubt=_doubt_recovery(fault, run, measures, times, required) if has_phases else "",
     )
+
+
+def _doubt_recovery(fault: Fault, run: Run, measures: Measures, times: FaultTimes, required: float) -> str:
+    def is_in_time(reading: Measures) -> bool:
+        return _is_within_limit(fault, _measure_slowest_recovery(run, reading, times, required))
+
+    if run.ends and not is_in_time(measures) and is_in_time(assume_earliest_ends(run, measures)):
+        return _("los testigos no muestran con suficiente precisión cuándo se recuperó")
+    if run.has_error_marks and is_in_time(measures) and not is_in_time(measure_run(fail_marked_requests(run))):
+        return advise_on_marks(run)
+    return ""
 
 
 def _measure_slowest_recovery(run: Run, measures: Measures, times: FaultTimes, required: float) -> int | None:
@@ -198,12 +208,12 @@ def decide_exit(fault: Fault, found: FaultResult) -> Exit:
 def _is_recovered(fault: Fault, outcome: FaultResult) -> bool | None:
     """Return whether the system recovered within the fault's limit; None if the evidence is insufficient."""
     limit = fault.recovers * 1e6
-    if not outcome.has_phases:
+    if not outcome.has_phases or fault.name == NOTHING:
         return True
-    if fault.name == NOTHING or _is_within_limit(fault, outcome.recovery):
-        return True
-    if outcome.is_recovery_unclear:
+    if outcome.recovery_doubt:
         return None
+    if _is_within_limit(fault, outcome.recovery):
+        return True
     if outcome.undecided or outcome.summary.get("gaps"):  # requests with an unknown end look like failures
         return None
     return None if outcome.recovery is None and outcome.watched is not None and outcome.watched < limit else False

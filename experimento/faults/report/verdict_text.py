@@ -202,8 +202,9 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
         return
     if result.held or not fault_run.was_injected:  # those have their own lines
         return
-    if result.is_recovery_unclear:
-        yield _("los testigos no muestran con suficiente precisión cuándo se recuperó")
+    if result.recovery_doubt:
+        if not any(result.recovery_doubt in reason for reason in reasons):
+            yield result.recovery_doubt
     elif is_unobserved(fault_run.fault, result):
         yield _("la carga terminó antes de que se viera la recuperación")
 

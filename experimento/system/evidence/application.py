@@ -295,9 +295,15 @@ class ApplicationEvidence:
         lacking = self.lacking()
         contradictions = account.contradictions
         is_misdirected = self._is_misdirected(account)
+        marked = {record.id for record in requests if record.success_if}
+        lost_if_accepted = 0
         for request_id, name in names.items():
             request = account.request(name)
             ending = account.endings[request]
+            if ending.fate is Outcome.LOST and request_id in marked:  # its response may have been a refusal
+                counts[Outcome.FAILED] += 1
+                lost_if_accepted += 1
+                continue
             is_stray = is_misdirected and ending.fate is Outcome.UNDER_WAY
             counts[Outcome.INCOMPLETE if is_stray else ending.fate] += 1
             kind = "altered" if request in contradictions else _FINDINGS.get(ending.fate)
@@ -311,8 +317,12 @@ class ApplicationEvidence:
         unchecked = self._count_unchecked(account, counts)
         audit = self._audit_refusals(requests, names)
         findings["unexpected"] = [{**finding._asdict(), "hop": 0, "count": 1} for finding in audit.findings]
+        lost = [finding["id"] for finding in findings["lost"]]
+        silent = self.watch.find_silent_witness(lost) if self.watch and lost else None
         return {
             **_build_reconciliation(ids, counts, findings, self._list_notes(account)),
+            **({"silent_witness": silent} if silent else {}),
+            **({"lost_if_accepted": lost_if_accepted} if lost_if_accepted else {}),
             "partial": account.is_partial,
             "unchecked": unchecked | {"unexpected": audit.unchecked},
             "diagnoses": self._store_findings(account, names),

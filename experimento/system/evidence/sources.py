@@ -8,9 +8,10 @@ from urllib.parse import unquote
 
 from comun.brokers.address import BrokerAddress
 from comun.errors import ConfigurationError
-from comun.http.conditions import json_matches
+from comun.http.conditions import decode_text, json_matches, parse_json
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical, id_text
+from comun.text import clean
 from experimento.account.witnesses import result_backend
 from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.sources.effects import Effects, WitnessReader
@@ -18,7 +19,9 @@ from experimento.sources.redis import RedisWitness
 from experimento.sources.sql import IdQuery, SqlWitness
 from experimento.sources.url import CONCURRENCY, TIMEOUT, make_url_witness
 from experimento.system.file.http_tables import HttpRequest
+from experimento.system.file.scaffold import format_condition
 from experimento.system.file.schema import Witness
+from experimento.system.file.success_flags import find_unfinished_state, is_unfinished_word
 from experimento.system.reading import System
 
 if TYPE_CHECKING:
@@ -80,8 +83,31 @@ def make_url_reader(
 
     table = HttpRequest(**witness.model_dump(include={"url", "headers", "token", "cookies", "insecure"}))
     get_all = partial((session or Session()).fetch_all, table=table, timeout=TIMEOUT, at_once=CONCURRENCY)
-    return make_url_witness(
-        witness.url, lambda body: json_matches(witness.where, body), get_all=get_all, respells=respells
+    is_there = partial(json_matches, witness.where)
+    if "where" in witness.model_fields_set:
+        return make_url_witness(witness.url, is_there, get_all=get_all, respells=respells)
+    return make_url_witness(witness.url, is_there, get_all=get_all, respells=respells, doubt_body=_doubt_state)
+
+
+def _doubt_state(body: bytes) -> str:
+    """Return the two `where` that would decide an answer such as `{"state": "queued"}`; "" for any other."""
+    document = parse_json(body, decode_text(body).strip())
+    if is_unfinished_word(document):
+        return _(
+            "responde «{state}», que suele ser trabajo sin terminar. Si lo es, use una URL que entonces responda 404 o "
+            "202, o JSON con «where»; si no, añada a [[witness]] {accepting}",
+            state=clean(document),
+            accepting="where = {}",
+        )
+    if not (found := find_unfinished_state(document)):
+        return ""
+    pointer, state, done = found
+    return _(
+        "responde {state}, que suele ser trabajo sin terminar. Si lo es, añada a [[witness]] {refusing}, con el valor "
+        "del trabajo terminado; si no, {accepting}",
+        state=clean(format_condition(pointer, state if isinstance(state, int) or is_unfinished_word(state) else "…")),
+        refusing=clean(f"where = {{ {format_condition(pointer, done)} }}"),
+        accepting="where = {}",
     )
 
 

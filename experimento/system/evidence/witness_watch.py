@@ -19,7 +19,7 @@ from experimento.account.witnesses.result_backend import ResultBackends
 from experimento.journal.reader import Journals
 from experimento.output.terminal import echo
 from experimento.runs.latency import END_TO_END
-from experimento.runs.models import RunPlan
+from experimento.runs.models import RunPlan, SilentWitness
 from experimento.runs.records import Record, RequestOutcome
 from experimento.runs.settling import Gain, SettleTimer
 from experimento.runs.trails import EndBounds
@@ -355,6 +355,15 @@ class WitnessWatch:
             bounds = [poller.sightings.bound_end(request, now) for poller in self._pollers]
             ends[request] = EndBounds(max(end.earliest for end in bounds), max(end.latest for end in bounds))
         return ends
+
+    def find_silent_witness(self, lost: Collection[str]) -> SilentWitness | None:
+        """Return a witness that stopped growing before any of these requests was made, as one that was rotated does."""
+        self._stop()
+        for poller in self._pollers:
+            is_lacking = all(request in poller.sightings.pending for request in lost)
+            if is_lacking and (last_entry := poller.sightings.find_silence(lost)):
+                return {"name": poller.witness.title, "last_entry": last_entry}
+        return None
 
     def describe_timing(self) -> RunPlan:
         """Return the fields of `run.json`."""

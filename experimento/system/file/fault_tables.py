@@ -8,7 +8,7 @@ from typing import Annotated, Literal, Self, get_args
 from pydantic import Field, model_validator
 
 from comun.i18n.language import _
-from comun.inputs.typed_file import Scalar, Table
+from comun.inputs.typed_file import Table
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.system.file.values import (
@@ -17,8 +17,8 @@ from experimento.system.file.values import (
     ComponentAddress,
     Count,
     Expression,
-    Pointer,
     PositiveTime,
+    Where,
     any_case,
 )
 
@@ -139,7 +139,7 @@ class Monitor(Table):
     """Regular expression for a log line, or for the response body, that reports the component as up."""
     status: tuple[Annotated[Count, Field(ge=100, le=599)], ...] = ()
     """For `url`: status codes that mean down."""
-    where: dict[Pointer, Scalar] = {}
+    where: Where = {}
     """For `url`: values of the JSON response that mean down, by JSON pointer."""
     headers: dict[str, str] = {}
     """For `url`: request headers."""

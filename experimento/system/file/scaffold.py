@@ -6,10 +6,10 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple
 
-from comun.http.conditions import parse_json
+from comun.http.conditions import join_pointer, parse_json
 from comun.i18n.language import _
 from comun.installation import accounting_install_command
-from experimento.system.file.success_flags import find_success_flags
+from experimento.system.file.success_flags import find_error_key, find_success_flags
 
 _METHODS = ("post", "put", "get")  # in order of preference
 _OUTCOME_FIELDS = ("ok", "success", "status", "state", "result", "healthy", "error", "estado", "resultado")
@@ -182,13 +182,22 @@ def suggest_where(body: bytes) -> str:
     document = parse_json(body)
     if flags := find_success_flags(document):
         return format_toml_value(flags)
-    for name, value in document.items() if isinstance(document, dict) else ():
-        if name.lower() in _OUTCOME_FIELDS and _is_word(value):
+    if not isinstance(document, dict):
+        return ""
+    if mark := find_error_key(document):
+        return f"{{ {format_condition(join_pointer('', mark[0]), mark[1])} }}"
+    for name, value in document.items():
+        if name.lower() in _OUTCOME_FIELDS and is_plain_word(value):
             return format_toml_value({f"/{name}": value})
     return ""
 
 
-def _is_word(value: object) -> bool:
+def format_condition(pointer: str, value: Any) -> str:
+    """Return one condition of `where`, such as `"/ok" = true`."""
+    return f"{format_toml_key(pointer)} = {format_toml_value(value)}"
+
+
+def is_plain_word(value: object) -> bool:
     return isinstance(value, str) and value.isalpha() and len(value) <= _MAX_WORD
 
 
@@ -203,7 +212,7 @@ def format_toml_value(value: Any, *, prefers_literal: bool = False) -> str:
     if isinstance(value, dict):  # `tomlkit` would write no spaces inside the braces
         pairs = (f"{format_toml_key(key)} = {format_inner(inner)}" for key, inner in value.items() if inner is not None)
         return f"{{ {', '.join(pairs)} }}"
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return f"[{', '.join(format_inner(inner) for inner in value if inner is not None)}]"
     item = tomlkit.item(value)
     is_printable = isinstance(value, str) and value.replace("\n", "").isprintable()

@@ -40,6 +40,7 @@ from experimento.system.file.values import (
     Time,
     Times,
     TransportOptions,
+    Where,
     Window,
     any_case,
 )
@@ -204,8 +205,11 @@ class Request(Table):
 
     status: tuple[Count, ...] = ()
     """Status or exit codes that mean accepted. Default: 200, 201, 202 and 204, or 0 for a command."""
-    where: dict[Pointer, Scalar] = {}
-    """Values that the JSON response must contain, by JSON pointer."""
+    where: Where = {}
+    """Values that the JSON response must contain, by JSON pointer. `[]` means absent, null or empty.
+
+    Without `where` and `text`, a response that reports an error is doubted. `where = {}` accepts any body.
+    """
     text: Expression = ""
     """Regular expression that the response body must contain."""
     redirect: Expression = ""
@@ -265,8 +269,8 @@ class Witness(Table):
     """For `redis`: a list, set or stream of ids; with `{id}`, a key that exists once the request has taken effect."""
     url: Address = ""
     """URL containing `{id}`, fetched for each request; status 200 means that the request took effect."""
-    where: dict[Pointer, Scalar] = {}
-    """For `url`: values that the JSON response must contain, by JSON pointer."""
+    where: Where = {}
+    """For `url`: values that the JSON response must contain, by JSON pointer. `where = {}` accepts any body."""
     headers: dict[str, str] = {}
     """For `url`: request headers."""
     token: str = ""

@@ -1,9 +1,17 @@
-"""Find the booleans by which a JSON response says that its request succeeded, for `[request] where`."""
+"""Find the fields by which a JSON response says that its request succeeded or failed, or that work is unfinished.
+
+These are guesses from names. They fill in a draft of `where`, or raise a doubt, and decide no verdict.
+"""
 
 import re
 import unicodedata
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from http import HTTPStatus
 from typing import Any
+
+from comun.http.conditions import EMPTY, join_pointer
+from experimento.runs.records import ERROR_STATUSES
 
 # Names are compared in lower case, without accents or separators.
 _SUCCESS = re.compile(r"(?:is|was|es)?(?:ok|okay|success|successful|succeeded|exito|exitos[oa])|status|estado")
@@ -17,6 +25,21 @@ _OTHER_SUBJECT = re.compile(
     r"|request|input|echo|^json$|^form$|item|job|task|tarea|\d|^[a-f]{8,}$"
 )
 _DEPTH = 4
+_ERROR = re.compile(r"err|errors?(?:code|message|msg|description|detail|type)s?|(?:codigo|mensaje)error|exception")
+_NO_ERROR = ("", "0", "false", "null", "none", "ok")  # as texts under such a name
+_STATE = re.compile(r"(?:task|job|order)?(?:status|state|estado)|result|resultado|outcome|statuscode|code|codigo")
+_FAILED_STATE = re.compile(r"\w*error|err|fail|failed|failure|fallo|fallid[oa]")
+_UNFINISHED_STATE = re.compile(
+    r"pending|queued|enqueued|inqueue|waiting|scheduled|deferred|received|started|running|processing|inprogress|retry"
+    r"|retrying|revoked|accepted|submitted|unknown|notfound|pendiente|encola|encolad[oa]|enespera|recibid[oa]|procesando"
+    r"|enproceso|encurso"
+)
+_LONGEST_STATE = 40  # characters; a longer text is none of these words
+# Every mark of an error has one of these in its name or its value. Looking for them is much cheaper than parsing.
+_STEMS = (
+    *(b"err", b"exception", b"fail", b"fall", b'ok"', b'okay"', b"succe", b"xito", b"healthy", b"alive", b"saludable"),
+    *(b"status", b"estado", b'code"', b'digo"'),
+)
 
 
 def find_success_flags(document: Any, *, is_deferred: bool = False) -> dict[str, bool]:
@@ -38,6 +61,63 @@ def find_success_flags(document: Any, *, is_deferred: bool = False) -> dict[str,
     return {}
 
 
+def may_have_error_key(body: bytes) -> bool:
+    """Return False only for a body in which `find_error_key` would find nothing."""
+    return any(map(body.lower().__contains__, _STEMS))
+
+
+def find_error_key(fields: Mapping[str, Any]) -> tuple[str, Any] | None:
+    """Return the key that marks an error, and the value that a success probably has there; None if there is none.
+
+    `{"error": "no replica", "ok": false}` gives `("ok", True)`, since a boolean makes the plainest condition.
+    """
+    marks = [(key, success) for key, value in fields.items() if (success := _guess_success(key, value)) is not None]
+    return min(marks, key=lambda mark: not isinstance(mark[1], bool), default=None)
+
+
+def _guess_success(key: str, value: Any) -> Any:
+    """Return the value of a success if this one marks an error, and otherwise None."""
+    name = _fold(key)
+    if value in (False, "false") and (_SUCCESS.fullmatch(name) or _HEALTH.fullmatch(name)):
+        is_usual_zero = value is not False and name in ("status", "estado")  # as in an exit code
+        return None if is_usual_zero else {bool: True, str: "true"}.get(type(value), 1)
+    if _FAILURE.fullmatch(name) or _ERROR.fullmatch(name):
+        if not value or (isinstance(value, str) and value.lower() in _NO_ERROR):
+            return None
+        return {bool: False, int: 0}.get(type(value), EMPTY)
+    if not _STATE.fullmatch(name):
+        return None
+    if isinstance(value, str) and len(value) <= _LONGEST_STATE and _FAILED_STATE.fullmatch(_fold(value)):
+        return "ok"
+    is_code = name.endswith(("status", "code", "estado", "codigo")) and isinstance(value, int)
+    return HTTPStatus.OK.value if is_code and value in ERROR_STATUSES else None
+
+
+def find_unfinished_state(document: Any, parent: str = "", depth: int = _DEPTH) -> tuple[str, Any, Any] | None:
+    """Return the pointer and the value of a state that usually means "not done", and what "done" may look like.
+
+    `{"order": {"state": "queued"}}` gives `("/order/state", "queued", "done")`. A failure is not done either.
+    """
+    if not (isinstance(document, dict) and depth):
+        return None
+    for key, value in document.items():
+        if _STATE.fullmatch(_fold(key)) and is_unfinished_word(value):
+            return join_pointer(parent, key), value, "SUCCESS" if value.isupper() else "done"
+        if _PROGRESS.fullmatch(_fold(key)) and value is False:
+            return join_pointer(parent, key), value, True
+    if not parent and (mark := find_error_key(document)):
+        return join_pointer(parent, mark[0]), document[mark[0]], mark[1]
+    inner = (find_unfinished_state(value, join_pointer(parent, key), depth - 1) for key, value in document.items())
+    return next(filter(None, inner), None)
+
+
+def is_unfinished_word(value: Any) -> bool:
+    """Return whether a value is a state such as `PENDING`, `in_progress` or `FAILURE`."""
+    if not isinstance(value, str) or len(value) > _LONGEST_STATE:
+        return False
+    return bool(_UNFINISHED_STATE.fullmatch(_fold(value)) or _FAILED_STATE.fullmatch(_fold(value)))
+
+
 def _iter_flags(parent: str, fields: Mapping[str, Any], *, is_deferred: bool) -> Iterator[tuple[str, bool]]:
     is_pending = is_deferred or any(_PROGRESS.fullmatch(_fold(key)) and fields[key] is False for key in fields)
     for key, value in fields.items():
@@ -49,7 +129,7 @@ def _iter_flags(parent: str, fields: Mapping[str, Any], *, is_deferred: bool) ->
         # A record's `status` may say whether it is active. Otherwise this response is a failure, and must not pass.
         may_be_data = is_pending or bool(parent) or name in ("status", "estado")
         if value is means_success or not may_be_data:
-            yield _join(parent, key), means_success
+            yield join_pointer(parent, key), means_success
 
 
 def _iter_parts(parent: str, fields: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
@@ -59,12 +139,9 @@ def _iter_parts(parent: str, fields: Mapping[str, Any]) -> Iterator[tuple[str, M
             continue
         name = _fold(key)
         if _ENVELOPE.fullmatch(name) or not ("id" in inner or _OTHER_SUBJECT.search(name)):
-            yield _join(parent, key), inner
+            yield join_pointer(parent, key), inner
 
 
+@lru_cache(maxsize=4_096)
 def _fold(key: str) -> str:
     return re.sub(r"[^a-z0-9]", "", unicodedata.normalize("NFKD", key).lower())
-
-
-def _join(parent: str, key: str) -> str:
-    return f"{parent}/{key.replace('~', '~0').replace('/', '~1')}"

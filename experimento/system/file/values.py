@@ -11,6 +11,7 @@ from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.inputs import quantities
+from comun.inputs.typed_file import Scalar
 from experimento.limits import FASTEST, SLOWEST
 
 _TEXT_OPTIONS = (
@@ -159,3 +160,12 @@ Window = Annotated[str, _make_quantity_validator(_check_window)]
 TransportOptions = Annotated[dict[str, Any], AfterValidator(_check_transport_options)]
 Folders = Annotated[str | tuple[str, ...], BeforeValidator(_check_folders)]
 Command = Annotated[str, AfterValidator(lambda text: text if text.strip() else "")]
+
+
+def _refuse_collection(value: object) -> object:
+    if value != [] and isinstance(value, list | dict):
+        raise ValueError(_("debe ser un texto, un número, true, false o [], que significa ausente, nulo o vacío"))
+    return value
+
+
+Where = dict[Pointer, Annotated[Scalar | tuple[()], BeforeValidator(_refuse_collection)]]

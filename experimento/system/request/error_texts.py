@@ -55,6 +55,12 @@ def find_error_texts(body: bytes, *, has_error_status: bool) -> ErrorTexts:
     return ErrorTexts([], _summarize_text(text))
 
 
+def find_json_message(fields: Mapping[str, Any], key: str) -> str:
+    """Return the first message of an object whose `key` marks an error; "" if it has none. Its data is left out."""
+    names = [name for name in (*_ERROR_KEYS, *_MESSAGE_KEYS, "mensaje", key) if name in fields]
+    return next((message for name in names for message in _list_json_messages(fields[name])), "")
+
+
 def _summarize_text(text: str) -> str:
     """Return the last line of a traceback, or else the first paragraph. Django's report goes on with its settings."""
     text = text.strip()

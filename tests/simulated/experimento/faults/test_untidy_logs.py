@@ -4,7 +4,8 @@ import random
 
 import pytest
 
-from experimento.faults.detect.pairing import SECOND, Arrival, PairingRules, Standing, drop_reprints, pair_lines
+from experimento.faults.detect.newness import drop_reprints
+from experimento.faults.detect.pairing import SECOND, Arrival, PairingRules, Standing, pair_lines
 from experimento.sources import Gap
 from tests.support.self_failing import SelfFailing
 
