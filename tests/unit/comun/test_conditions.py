@@ -73,16 +73,18 @@ def test_a_target_a_request_and_a_witness_agree(body, matches):
 
 
 @pytest.mark.parametrize(("actual", "expected"), [("1", True), ("0", False), ("true", 1), ("false", 0), ("1.0", True)])
-def test_where_accepts_a_number_for_a_boolean_with_one_warning_and_a_target_does_not(actual, expected, caplog):
-    key = f"is {actual}"
-    body = f'{{"{key}": {actual}, "other": 2}}'.encode()
-    for _repeat in range(2):
-        assert read_answer(Answer(200, body), Request(where={f"/{key}": expected}), "id")[0] is RequestOutcome.ACCEPTED
-    (warning,) = caplog.messages
-    assert f"/{key}" in warning
-    assert warning.endswith(f"escriba {actual}")
-    assert not json_matches({f"/{key}": expected, "/other": True}, body)
-    assert check_body(Conditions(json=(((key,), expected),)), body).code is Code.JSON
+def test_a_number_is_no_boolean_in_where_or_in_a_target(actual, expected):
+    body = f'{{"a": {actual}}}'.encode()
+    assert read_answer(Answer(200, body), Request(where={"/a": expected}), "id")[0] is RequestOutcome.REFUSED
+    assert check_body(Conditions(json=((("a",), expected),)), body).code is Code.JSON
+
+
+@pytest.mark.parametrize(
+    ("members", "matches"),
+    [("", True), ('"a": null', True), ('"a": []', True), ('"a": ""', True), ('"a": false', False), ('"a": [0]', False)],
+)
+def test_an_empty_list_in_where_means_absent_null_or_empty(members, matches):
+    assert json_matches(Request(where={"/a": []}).where, f"{{{members}}}".encode()) is matches
 
 
 def test_a_missing_value_differs_from_null():

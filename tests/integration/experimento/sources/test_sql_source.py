@@ -1,6 +1,8 @@
 """What a query returns from a database that is missing, wrong or slow, and how often it is asked."""
 
 import sqlite3
+import subprocess
+import sys
 import uuid
 from contextlib import closing
 
@@ -28,6 +30,41 @@ def test_a_missing_file_or_table_is_empty_and_a_wrong_column_is_an_error(folder,
     assert list_rows("sqlite:///shop", "SELECT id FROM other", folder, during_load=during_load) == []
     with pytest.raises(ConfigurationError, match="no such column: other"):
         list_rows("sqlite:///shop", "SELECT other FROM done", folder, during_load=during_load)
+
+
+# Closing any descriptor of a file drops the process's locks on it. So nobody sees them, as across a virtual machine.
+WRITER_WITHOUT_LOCKS = """
+import sqlite3, sys
+database = sqlite3.connect("shop", isolation_level=None)
+database.execute("PRAGMA journal_mode = WAL")
+for line in sys.stdin:
+    database.execute("INSERT INTO done VALUES (?)", [line.strip()])
+    open("shop").close(), open("shop-shm").close()
+    print(flush=True)
+database.close()
+"""
+
+
+@pytest.mark.parametrize("during_load", [False, True])
+@pytest.mark.parametrize("writer_is", ["running", "killed", "closed"])
+def test_a_reading_of_a_wal_database_has_every_row_and_changes_no_file(folder, writer_is, during_load):
+    def describe_files():
+        return {path.name: (path.stat().st_mtime_ns, path.read_bytes()) for path in folder.glob("shop*")}
+
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen([sys.executable, "-c", WRITER_WITHOUT_LOCKS], cwd=folder, **pipes) as writer:
+        print("new", file=writer.stdin, flush=True)
+        writer.stdout.readline()
+        if writer_is == "killed":
+            writer.kill()
+        if writer_is != "running":
+            writer.communicate()
+        before = describe_files()
+
+        rows = list_rows("sqlite:///shop", QUERY, folder, during_load=during_load)
+
+        assert sorted(rows) == sorted([(JOB.hex,), ("new",)])
+        assert describe_files() == before
 
 
 def test_an_endless_query_ends(folder):
