@@ -62,7 +62,7 @@ class CommandFault(Table):
     lasts: PositiveTime = 5.0
     """Time from the fault's beginning to `undo`; the minimum, if a monitor times it. Requirements raise the default.
 
-    For a system's own faults: lines closer than this are one fault. By default each is one.
+    For a system's own faults: lines closer than this are one fault. By default each is one; with ids, 1 s.
     """
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`, and the component to stop after `inject`."""
