@@ -11,7 +11,7 @@ from queue import Empty, Full, Queue
 from typing import IO
 
 from comun.errors import ConfigurationError, StoreUnavailable
-from comun.i18n.language import _, joined
+from comun.i18n.language import N_, _, joined
 from comun.inputs.text_reader import LIST_LIMIT, MIB, TooLarge
 from comun.reasons import describe_error
 from comun.shell import end_command, start_command
@@ -36,6 +36,8 @@ _GREP = re.compile(r"\b(?:[efz]?grep|findstr)\b")
 _NOT_THERE = re.compile(
     r"no such (file|table)|(does not|doesn't|no) exist|cannot find (the )?(file|path)|no puede encontrar", re.IGNORECASE
 )
+# `docker logs` prints a Celery worker's lines there.
+ONLY_STDERR = N_("solo escribe en stderr; si sus líneas salen por ahí, añada 2>&1 a la orden, antes de cualquier «|»")
 
 
 class MissingInput(ConfigurationError):
@@ -156,6 +158,8 @@ class EndingCommand:
             if output or not _has_found_nothing(self._command, code, last_line):
                 is_missing = not output and any(map(_NOT_THERE.search, [*lines, unfinished]))
                 why = _describe_exit(self._name, code, last_line, self._command, self._folder)
+                if not (output or is_missing or self._lists_errors) and _has_found_nothing(self._command, code, ""):
+                    why = joined(why, "; ", _(ONLY_STDERR))
                 raise (MissingInput if is_missing else ConfigurationError)(why)
         self.prints_only_errors = not (output.strip() or self._lists_errors) and bool(errors or process.errors.take(1))
         return bytes(output)

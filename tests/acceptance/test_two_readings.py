@@ -139,9 +139,10 @@ def test_a_url_witness_proves_only_what_it_tells_from_unfinished_and_unknown_job
     assert words in result[1]
 
 
-def test_a_witness_that_prints_only_on_stderr_gets_the_advice(run):
+@pytest.mark.parametrize("command", ["echo done 7 1>&2", "(echo done 7 1>&2) | grep done"])
+def test_a_witness_that_prints_only_on_stderr_gets_the_advice(run, command):
     with serving(lambda _path: (200, {})) as url:
-        text = f'[put]\nurl = "{url}/{{id}}"\n[[witness]]\ncommand = "echo done 7 1>&2"'
+        text = f'[put]\nurl = "{url}/{{id}}"\n[[witness]]\ncommand = "{command}"'
         code, output = run(text, *LOAD, "--settle", "1s", "--require", "lost==0")
 
     assert code == Exit.INCONCLUSIVE

@@ -11,11 +11,11 @@ from typing import IO
 
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count
-from comun.i18n.language import _
+from comun.i18n.language import _, joined
 from comun.inputs.id_reader import AmbiguousIds, read_ids
 from comun.inputs.text_reader import ENTRY_LIMIT, UnreadableText, list_lines, stream_lines
 from comun.reasons import describe_error
-from experimento.sources.command import TIMEOUT, EndingCommand, MissingInput
+from experimento.sources.command import ONLY_STDERR, TIMEOUT, EndingCommand, MissingInput
 from experimento.sources.effects import Effects, EffectSource, WitnessReader
 from experimento.sources.file import open_regular_file
 from experimento.sources.lines import LinePattern
@@ -32,8 +32,8 @@ class CommandWitness(EffectSource):
 
     def __call__(self, ids: Collection[str]) -> Effects:
         effects = self._run()(ids)
-        if self._command.prints_only_errors:  # `docker logs` prints a Celery worker's lines there
-            effects.hint = _("solo escribe en stderr, que no se lee; añada 2>&1 a la orden, antes de cualquier «|»")
+        if self._command.prints_only_errors:
+            effects.hint = joined(_("no conoce ninguna de las peticiones"), ": ", _(ONLY_STDERR))
         return effects
 
     def read_earlier(self) -> WitnessReader:

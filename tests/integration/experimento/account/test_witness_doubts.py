@@ -181,7 +181,7 @@ class Orders(Handler):
         ("503", "", ONE_UNKNOWN, "responde 503"),
         ("404", "", ONE_LOST, ""),
         ("login", "", ALL_UNKNOWN, "redirige"),
-        ("page", "", ALL_UNKNOWN, "HTML a cualquier id"),  # else both would be done
+        ("page", "", ALL_UNKNOWN, "confirma cualquier id"),  # else both would be done
         ("page", "where = { '/state' = 'shipped' }", ALL_UNKNOWN, "no con JSON"),
         ("200", "where = { '/status' = 'shipped' }", ALL_UNKNOWN, "revise «url» y «where»"),
     ],
