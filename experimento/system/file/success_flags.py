@@ -35,11 +35,6 @@ _UNFINISHED_STATE = re.compile(
     r"|enproceso|encurso"
 )
 _LONGEST_STATE = 40  # characters; a longer text is none of these words
-# Every mark of an error has one of these in its name or its value. Looking for them is much cheaper than parsing.
-_STEMS = (
-    *(b"err", b"exception", b"fail", b"fall", b'ok"', b'okay"', b"succe", b"xito", b"healthy", b"alive", b"saludable"),
-    *(b"status", b"estado", b'code"', b'digo"'),
-)
 
 
 def find_success_flags(document: Any, *, is_deferred: bool = False) -> dict[str, bool]:
@@ -61,9 +56,10 @@ def find_success_flags(document: Any, *, is_deferred: bool = False) -> dict[str,
     return {}
 
 
-def may_have_error_key(body: bytes) -> bool:
-    """Return False only for a body in which `find_error_key` would find nothing."""
-    return any(map(body.lower().__contains__, _STEMS))
+@lru_cache(maxsize=4_096)
+def may_mark_error(key: str) -> bool:
+    """Return whether `find_error_key` reads the value of a key with this name."""
+    return any(pattern.fullmatch(_fold(key)) for pattern in (_SUCCESS, _HEALTH, _FAILURE, _ERROR, _STATE))
 
 
 def find_error_key(fields: Mapping[str, Any]) -> tuple[str, Any] | None:

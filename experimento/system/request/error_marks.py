@@ -13,19 +13,24 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
+import msgspec
+
 from comun.http.conditions import EMPTY, is_empty, join_pointer, parse_json, value_at
 from comun.i18n.language import _
 from comun.text import clean
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.file.scaffold import format_condition, is_plain_word
 from experimento.system.file.schema import Put, Request
-from experimento.system.file.success_flags import find_error_key, may_have_error_key
+from experimento.system.file.success_flags import find_error_key, may_mark_error
 from experimento.system.request.answers import REASON_KEPT, Answer
 from experimento.system.request.error_texts import find_json_message
 from experimento.system.request.http_request import get_header
 
 _JSON_START = re.compile(b"(?:%b)?" % codecs.BOM_UTF8 + rb"\s*[{\[]")
 _GRAPHQL_DOCUMENT = re.compile(r"\s*(?:#.*\n\s*)*(?:(?:query|mutation|subscription|fragment)\b|\{\s*[A-Za-z_.#])")
+_TOP_LEVEL = msgspec.json.Decoder(dict[str, msgspec.Raw] | list[msgspec.Raw])  # it leaves the values unparsed
+_SHORT = 256  # bytes of a value, enough for any state
+_LONG_VALUE = ("…",)  # stands for a longer one: it is no state, and not empty
 _format_condition = lru_cache(maxsize=64, typed=True)(format_condition)  # writing TOML is slow
 
 
@@ -66,10 +71,25 @@ class ErrorMarkReader:
         is_admitted_error = (answer.code or 0) >= HTTPStatus.BAD_REQUEST  # the file lists that status
         if is_admitted_error or body == self._sound_body or not _JSON_START.match(body):
             return []
-        marks = list(self._iter_marks(parse_json(body))) if may_have_error_key(body) else []
+        marks = list(self._iter_marks(parse_json(body))) if self._may_have_mark(body) else []
         if not marks:
             self._sound_body = body
         return marks
+
+    def _may_have_mark(self, body: bytes) -> bool:
+        """Look at the top level alone, which is several times cheaper than parsing a large body."""
+        try:
+            members = _TOP_LEVEL.decode(body)
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:  # `parse_json` accepts more, such as NaN
+            return True
+        if isinstance(members, list):
+            return self._is_graphql or any(b"jsonrpc" in bytes(member) for member in members[:1])
+        fields = {
+            key: parse_json(bytes(value)) if len(value) <= _SHORT else _LONG_VALUE
+            for key, value in members.items()
+            if may_mark_error(key)
+        }
+        return find_error_key(fields) is not None
 
     def _iter_marks(self, document: Any) -> Iterator[_Mark]:
         """Yield a response's mark, or one for each failed call of a batch. Any other list is data."""

@@ -93,6 +93,20 @@ def test_data_is_served(put, body):
     assert revise(body, put=put) == ACCEPTED
 
 
+@pytest.mark.parametrize(
+    "body",
+    [
+        b'\xef\xbb\xbf{"ok": false}',
+        b'{"mean": NaN, "ok" : false}',
+        b'{"name": "caf\xe9", "ok": false}',
+        json.dumps({"before": [0] * 9_999, "errors": ["row 3"] * 99, "after": [0] * 9_999}).encode(),
+    ],
+    ids=["byte order mark", "NaN", "Latin-1", "amid data"],
+)
+def test_a_mark_is_found_in_an_untidy_or_large_body(body):
+    assert ErrorMarkReader(PLAIN, mask).revise(ACCEPTED, Answer(200, body)).success_if
+
+
 def test_an_error_status_that_the_file_admits_may_explain_itself():
     assert revise({"error": "circuit open"}, code=503) == ACCEPTED
 
