@@ -106,7 +106,8 @@ def _find_labelled_secrets(text: str) -> Iterator[tuple[int, int]]:
 
 def _find_passwords_in_commands(text: str) -> Iterator[tuple[int, int]]:
     """Yield the spans that a text's commands give to a program that is known to take a password there."""
-    for command in _PROGRAM_IN_TEXT.finditer(text) if " -" in text else ():
+    has_option = any(option in text for option in (" -", " /p ", " /P "))
+    for command in _PROGRAM_IN_TEXT.finditer(text) if has_option else ():
         words = list(_WORD_IN_TEXT.finditer(text, *command.span()))
         for position, start, end in _find_program_passwords([word[0] for word in words]):
             offset = words[position].start()

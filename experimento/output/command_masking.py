@@ -57,7 +57,7 @@ _MANAGER_VERBS = (
 )
 _FAULT_TOOLS = _words("tc ip iptables ip6tables nft ufw fuser lsof stress stress-ng toxiproxy-cli pumba")  # no login
 _EXEC_OPTIONS = _words("-e --env --env-file -u --user -w --workdir -n --namespace -c --container")  # they take a value
-_LOGIN_OPTIONS = _words("-p -u -e --user --username")  # of the managers
+_LOGIN_OPTIONS = _words("-p -u -e --user --username /p /P /u /U")  # of the managers
 _SERVER_OPTIONS = {  # they name a module, a queue, an address or a namespace
     "python": _words("-m"),
     "python3": _words("-m"),

@@ -32,6 +32,8 @@ WITH_SECRET = [
     "./stop.sh ${WHO:-PW}",
     "./stop.sh $(./decode PW) `./decode PW` PW",
     "supervisorctl -u PW -p PW stop api",
+    "taskkill /s pagos /u ana /p PW",
+    "TASKKILL.EXE /S pagos /U PW /P PW /F /IM node.exe",
     "redis-cli -a PW shutdown",
     "redis-cli config set requirepass PW",
     "rabbitmqctl change_password PW PW",
@@ -98,6 +100,7 @@ def test_an_ordinary_command_stays_whole(command):
         ("./chaos.sh stop ana:comino@db1", "./chaos.sh stop ***"),
         ("./chaos.sh stop Mostaza2024", "./chaos.sh stop ***"),
         ("./unlock 7713", "./unlock ***"),
+        ("taskkill /s pagos /u ana /p girasol /im node.exe", "taskkill /s pagos /u *** /p *** /im node.exe"),
     ],
 )
 def test_only_the_unknown_words_are_masked(command, shown):
