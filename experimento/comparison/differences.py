@@ -78,7 +78,7 @@ class _Subject(NamedTuple):
 class _Value(NamedTuple):
     label: str  # the name of its subject
     text: str | None  # None: unknown
-    digest: str | None = None  # of a command: `KEY:DIGEST`, or empty without a key
+    digest: str | None = None  # of a command or a request: `KEY:DIGEST`, or empty without a key
 
 
 _Values = dict[_Subject, _Value]
@@ -101,9 +101,9 @@ def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differen
     runs = [*before, *after]
     files = sorted({*list_changed_files(runs), *map(clean, comparability.list_edited_files(runs))})
     rows = [row for read in _READERS for row in _iter_rows([read(run) for run in runs])]
-    changes = [_Change(row.subject, row.label, _tell_apart(row.values)) for row in rows]
+    changes = [_Change(row.subject, row.label, _tell_apart(row)) for row in rows]
     changes = [change for change in changes if len(_list_known(change.texts)) > 1]
-    masked = [_("lo enmascarado de {name}", name=row.label) for row in rows if _may_hide_change(row.values)]
+    masked = [_("lo enmascarado de {name}", name=row.label) for row in rows if _may_hide_change(row)]
     changes += _iter_code_changes(runs, len(before), has_files=bool(files))
     changes += _iter_test_file_changes(runs, files)
 
@@ -132,11 +132,12 @@ def _iter_rows(recorded: Sequence[_Values | None]) -> Iterator[_Row]:
         yield _Row(subject, label, [unknown if values is None else values.get(subject, absent) for values in recorded])
 
 
-def _tell_apart(values: Sequence[_Value]) -> list[str | None]:
+def _tell_apart(row: _Row) -> list[str | None]:
     """Return a text for each value, such that only those that differ have different ones, in spite of their masks."""
+    values = row.values
     texts = [value.text for value in values]
     if not _have_comparable_digests(values):
-        return [] if _may_hide_change(values) else texts
+        return [] if _may_hide_change(row) else texts
     digests = [value.digest for value in values]
     if len(_list_known(digests)) == 1:
         return []
@@ -151,13 +152,13 @@ def _have_comparable_digests(values: Sequence[_Value]) -> bool:
     return len(keys) == 1 and all(keys)
 
 
-def _may_hide_change(values: Sequence[_Value]) -> bool:
-    """Return whether commands can differ only under their masks, and no common key shows if they do."""
-    known = [value for value in values if value.text is not None]
-    if len(known) < 2 or any(value.digest is None for value in known) or _have_comparable_digests(known):
+def _may_hide_change(row: _Row) -> bool:
+    """Return whether values can differ only under their masks, and no common key shows if they do."""
+    known = [value for value in row.values if value.text is not None]
+    if len(known) < 2 or all(value.digest is None for value in known) or _have_comparable_digests(known):
         return False
     texts = _list_known([value.text for value in known])
-    return any(MASK in text for text in texts) and differ_only_in_masks(texts)
+    return _ABSENT not in texts and any(MASK in text for text in texts) and differ_only_in_masks(row.subject.key, texts)
 
 
 def _list_known(texts: Sequence[str | None]) -> list[str]:

@@ -24,6 +24,7 @@ from comun.shell import kill_descendants
 from experimento.faults.plan import OUTCOME, PLAN, EngineResult, ExperimentPlan
 from experimento.faults.procedure import run_experiment
 from experimento.faults.target import find_configured_target
+from experimento.output.echo_masking import mask_echoes
 from experimento.runs import records
 from experimento.runs.validation import make_adapter
 
@@ -34,9 +35,9 @@ def main(folder: Path) -> None:
     try:
         result = EngineResult(run_experiment(find_configured_target(), plan))
     except Exception as exc:  # noqa: BLE001 - whatever went wrong, the report names it
-        sys.stderr.write(mask(traceback.format_exc()))
+        sys.stderr.write(mask_echoes(mask(traceback.format_exc())))
         errors = (str(exc) or type(exc).__name__, *getattr(exc, "__notes__", ()))
-        result = EngineResult(errors=tuple(map(mask, errors)))
+        result = EngineResult(errors=tuple(mask_echoes(mask(error)) for error in errors))
     records.write_document(folder / OUTCOME, asdict(result))
 
 

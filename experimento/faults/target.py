@@ -249,7 +249,10 @@ def find_configured_target(file: str | None = None, var_dir: str | None = None) 
     if env_files.is_about_suite(Path(file) if file else None):  # the user may have started `chaos run`
         apply_env_files()
     settings = Settings.load()
-    return find_target(replace(settings, var_dir=Path(var_dir or settings.var_dir).resolve()), file)
+    target = find_target(replace(settings, var_dir=Path(var_dir or settings.var_dir).resolve()), file)
+    if isinstance(target, ApplicationTarget):
+        target.system.register_values()  # this process stores what the monitor says
+    return target
 
 
 def require_application(target: Target) -> ApplicationTarget:

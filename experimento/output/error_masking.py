@@ -34,7 +34,7 @@ _TRACEBACK_FILE = re.compile(r'^  File "(.+)", line \d', re.MULTILINE)
 _INNERMOST_FRAMES = 3
 _PRINTING = re.compile(r"\b(?:echo|printf?|raise|exit|die|fail|throw|error|write|log|Write-\w+)\b(?P<rest>.*)")
 _STRING = re.compile(r"""(['"])(.*?)\1""")
-_VOCABULARY = frozenset(
+VOCABULARY = frozenset(
     """about access address after again all allowed already an and any api are argument arguments as at attempt auth
     authentication available bad bash be because been before broken bus busy but by call called can can't cannot check
     child client closed cluster code column command compose config configuration connect connected connection container
@@ -66,7 +66,7 @@ def mask_output(output: str, command: str = "", folder: Path | None = None, *, w
     shown, hidden = split_command_words(command, folder)
     scripts = {*_WORD.findall(shown), *_TRACEBACK_FILE.findall(whole_output or output)[-_INNERMOST_FRAMES:]}
     written = " ".join([shown, *(_read_sentences(folder / name for name in scripts) if folder else ())])
-    known = _VOCABULARY | {word.lower() for word in _WORD.findall(written)} | set(re.findall(r"\w+", shown))
+    known = VOCABULARY | {word.lower() for word in _WORD.findall(written)} | set(re.findall(r"\w+", shown))
     text = mask(output, [*hidden, *list_secrets(get_user_environment())])
     return "\n".join(_mask_line(line, known, folder) for line in text.split("\n"))
 

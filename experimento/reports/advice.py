@@ -6,6 +6,7 @@ from math import ceil
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.quoting import join_masked
+from comun.secrets import MASK
 from comun.stats.intervals import ALPHA
 from comun.text import clean
 from experimento.judgement.models import Summary
@@ -50,7 +51,8 @@ def _build_load_command(summary: Summary, seconds: int, outage: str | None, opti
     for item in summary["requirements"]:
         if not find_metric(item["subject"]).needs_fault:  # only `faults run` takes the others
             words += ["--require", item["text"]]
-    words += options or _list_system_options(summary)
+    # A masked address would send the load to another path.
+    words += ["URL" if MASK in word else word for word in options or _list_system_options(summary)]
     return clean(f"{language.command()} {join_masked(*words)}", _LONGEST_COMMAND)
 
 

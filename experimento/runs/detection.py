@@ -8,8 +8,10 @@ Timestamps and durations are microseconds on the observer's clock, so the monito
 
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Literal, NotRequired, TypedDict
+from typing import Any, Literal, NotRequired, TypedDict
 
+from experimento.output.echo_masking import mask_echoes
+from experimento.output.request_masking import mask_address
 from experimento.runs import records, stored_messages
 from experimento.runs.validation import Integer, Number, Text
 
@@ -189,12 +191,26 @@ def read_signs(run: Path) -> list[Sign] | None:
 
 def write_observations(run: Path, observations: Observations) -> None:
     """Write the observations to a run folder. Raises OSError."""
-    records.write_document(run / DETECTION, stored_messages.encode(dict(observations)))
+    records.write_document(run / DETECTION, stored_messages.encode(_mask_details(_mask_monitor(observations))))
 
 
 def read_observations(run: Path) -> Observations | None:
     """Return a run's observations; None if it repeated no fault. Raises UnreadableRun."""
-    return records.read_model(run / DETECTION, Observations)
+    observations: Observations | None = records.read_model(run / DETECTION, Observations)
+    return observations and _mask_monitor(observations)  # earlier releases stored the whole path
+
+
+def _mask_monitor(observations: Observations) -> Observations:
+    if observations["source"] != "url":
+        return observations
+    return {**observations, "monitor": mask_address(observations["monitor"])}
+
+
+def _mask_details(value: Any) -> Any:
+    """Mask the requests' values in each obstacle. It quotes an answer or a line, such as that of an access log."""
+    if isinstance(value, dict):
+        return {key: mask_echoes(item) if key == "detail" else _mask_details(item) for key, item in value.items()}
+    return list(map(_mask_details, value)) if isinstance(value, list) else value
 
 
 INCIDENTS = "incidents.json"

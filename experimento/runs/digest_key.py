@@ -46,7 +46,7 @@ def identify_key(key: bytes) -> str:
     return hmac.new(key, b"key", "sha256").hexdigest()[:12]
 
 
-def digest_command(var_dir: Path | None, command: str) -> str:
-    """Return `KEY:DIGEST`, by which `compare` notices a change in a command's masked words; "" without a key."""
+def digest_masked_text(var_dir: Path | None, text: str) -> str:
+    """Return `KEY:DIGEST`, by which `compare` notices a change under a text's masks; "" without a key."""
     key = var_dir and load_key(var_dir)
-    return f"{identify_key(key)}:{digest_with_key(key, command.encode(errors='replace'))}" if key else ""
+    return f"{identify_key(key)}:{digest_with_key(key, text.encode(errors='replace'))}" if key else ""

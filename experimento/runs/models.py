@@ -79,7 +79,7 @@ class FileEntry(TypedDict):
     value: Text  # as written, with its variables
     used: NotRequired[Text]  # with `--url` and the variables that hold no secret; empty if that is the default
     withheld: NotRequired[list[Text]]  # the variables that were set, and whose values `used` lacks
-    digest: NotRequired[Text]  # of a command, with its masked words; see `digest_command`
+    digest: NotRequired[Text]  # of a command or a request, with what is masked; see `digest_masked_text`
 
 
 class FaultDefinition(TypedDict):

@@ -16,6 +16,7 @@ from experimento.runs import detection, events, records, trails
 from experimento.runs.detection import Injection, MonitorIncident, Observations, Sign
 from experimento.runs.events import Event
 from experimento.runs.fault_record import FaultRecord, build_fault_record
+from experimento.runs.file_entries import mask_stored_request
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
@@ -116,7 +117,7 @@ class Run:
 def read_run(path: Path) -> Run:
     """Read a run's folder, all its record files merged. Raises UnreadableRun."""
     folder = records.find_folder(path)
-    plan = records.read_plan(folder)  # read first: it holds the format version of all files
+    plan = mask_stored_request(records.read_plan(folder))  # read first: it holds the format version of all files
     reconciliation = records.read_model(folder / RECONCILIATION, Reconciliation)
     run_trails = trails.read_trails(folder, len(plan.get("hops", HOPS)))
     requests = records.read_records(folder)

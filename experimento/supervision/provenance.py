@@ -25,7 +25,7 @@ from comun.errors import StoreUnavailable
 from comun.installation import ROOT
 from comun.text import clean
 from experimento.output.command_masking import mask_command
-from experimento.runs.digest_key import digest_command
+from experimento.runs.digest_key import digest_masked_text
 from experimento.runs.models import Provenance
 from experimento.supervision.plan import ChildSpec
 
@@ -50,7 +50,7 @@ def describe_services(specs: Sequence[ChildSpec], var_dir: Path) -> Provenance:
             command = shlex.join([Path(program).name, *arguments])
             masked = mask_command(command, spec.directory or ROOT, names, list_secrets(spec.environment or {}))
             described["services"][spec.name] = clean(masked)
-            described["service_digests"][spec.name] = digest_command(var_dir, command)
+            described["service_digests"][spec.name] = digest_masked_text(var_dir, command)
     return described
 
 

@@ -20,6 +20,7 @@ from experimento.runs.models import SystemFiles
 from experimento.supervision.code_files import PROGRAM_SUFFIXES
 from experimento.supervision.provenance import make_ignore_check
 from experimento.system.reading import System
+from experimento.system.request.sent_values import list_sent_files
 from experimento.system.secret_files import holds_credentials
 
 MOST_FILES = 2_000
@@ -56,6 +57,7 @@ def digest_files(
     left_out = {path.resolve() for path in (*_list_declared_paths(system), settings.var_dir, settings.runs_dir)}
     paths, has_all_names = _list_files(folder, left_out, most_files)
     exports = KnownExports(settings.var_dir)
+    sent_files = list_sent_files(system.tables, folder)
     digests: dict[str, str] = {}
     secret_contents: dict[str, bytes] = {}
     oversized = []
@@ -74,7 +76,7 @@ def digest_files(
         room -= len(content)
         if is_export:
             left_out.add(path)
-        elif holds_credentials(name, content, is_program=_is_program(name)):
+        elif path in sent_files or holds_credentials(name, content, is_program=_is_program(name)):
             secret_contents[name] = content
         else:
             digests[name] = hashlib.sha256(content).hexdigest()[:12]

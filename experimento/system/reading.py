@@ -19,6 +19,8 @@ from comun.secrets import mask
 from comun.text import clean
 from experimento.account.structure import DeclaredTask
 from experimento.limits import REQUEST_TIMEOUT
+from experimento.output.echo_masking import register_sent_values
+from experimento.output.request_masking import mask_path
 from experimento.runs.models import FileEntry
 from experimento.system.file import env_file, expansion, shell
 from experimento.system.file.http_tables import HttpRequest
@@ -27,6 +29,7 @@ from experimento.system.file.schema import DEFAULT_BROKER, Experiment, UnloadedE
 from experimento.system.request.counted_value import names_credential
 from experimento.system.request.http_request import get_header
 from experimento.system.request.request_fields import list_fields, select_fields
+from experimento.system.request.sent_values import list_sent_values
 
 if TYPE_CHECKING:
     from comun.brokers.address import BrokerAddress
@@ -119,7 +122,7 @@ class System:
 
     @property
     def shown_url(self) -> str | None:
-        """The request URL without the parts that may hold secrets: user, password, query and fragment."""
+        """The request URL without the parts that may hold secrets: login, query, fragment and odd segments."""
         url = self.tables.put.url
         if not url:
             return None
@@ -130,7 +133,11 @@ class System:
 
     @property
     def _masked_path(self) -> str:
-        return mask(urlsplit(self.tables.put.url).path, self.secrets)
+        return mask_path(mask(urlsplit(self.tables.put.url).path, self.secrets))
+
+    def register_values(self) -> None:
+        """Keep the values of its requests out of the answers that this process quotes in a run."""
+        register_sent_values(list_sent_values(self.tables, self.folder))
 
     def with_headers(self, headers: Mapping[str, str]) -> System:
         """Return a copy whose request has more headers. It shares this system's login."""
@@ -158,7 +165,10 @@ class System:
 
     def list_entries(self, var_dir: Path | None = None) -> list[FileEntry]:
         """Return the file's keys as a run stores them, without secrets. `var_dir` has the key for digests."""
-        return record_file(self.written, self.tables, self.secrets, var_dir, has_other_url=self.has_other_url)
+        sent_values = list_sent_values(self.tables, self.folder)
+        return record_file(
+            self.written, self.tables, self.secrets, var_dir, sent_values=sent_values, has_other_url=self.has_other_url
+        )
 
     @property
     def asked(self) -> str:

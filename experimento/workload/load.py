@@ -16,6 +16,7 @@ from comun.clock import Clock
 from comun.descriptors import raise_socket_limit
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
+from experimento.output.echo_masking import mask_echoes
 from experimento.runs.records import ConnectionMode, Record
 from experimento.system.reading import System
 from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
@@ -169,6 +170,7 @@ class LoadGenerator:
 
         A closed load keeps its connections. By default an open one replaces them, unless it goes to the suite.
         """
+        system.register_values()
         self._clock = MonotonicClock()
         self._model = model
         self._stop = threading.Event()
@@ -226,7 +228,7 @@ class LoadGenerator:
         seconds = time.monotonic() - started
         cpu = (time.process_time() - cpu_before) / seconds
         refusal_log = self._client.refusal_log
-        tally.withdraw_limits(refusal_log.list_revisions())
+        tally.withdraw_limits(self._list_revisions())
         health = tally.result(seconds, cpu, self._connections, unsent=self._unsent, stepped=self._clock.is_off())
         renewals = refusal_log.list_renewals()
         return replace(
@@ -241,10 +243,13 @@ class LoadGenerator:
 
     def revise(self, collected: Sequence[Record]) -> list[Record] | None:
         """Return a finished load's records with each refusal that proved to be the service's; None if none did."""
-        revisions = self._client.refusal_log.list_revisions()
+        revisions = self._list_revisions()
         if not revisions:
             return None
         return [revisions.get(record, record) for record in collected]
+
+    def _list_revisions(self) -> dict[Record, Record]:
+        return {_mask_reason(first): true for first, true in self._client.refusal_log.list_revisions().items()}
 
     def _drain(self, thread: threading.Thread, tally: DelayCounter, collect: Callable[[list[Record]], None]) -> bool:
         """Pass the completed records to `collect`; return whether more may follow."""
@@ -345,11 +350,17 @@ class LoadGenerator:
     async def _attempt(self, intended: int, user: int | None = None) -> None:
         self.first = self.first or intended
         if record := await self._client.attempt(intended, self._clock.now, self._stop.is_set, user):
+            record = _mask_reason(record)
             self._done.append(record)
             if self.on_record:
                 self.on_record(record)
         else:
             self._unsent += 1
+
+
+def _mask_reason(record: Record) -> Record:
+    """A reason may quote the service, which may quote the request."""
+    return record._replace(reason=mask_echoes(record.reason)) if record.reason else record
 
 
 class DelayCounter:

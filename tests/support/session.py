@@ -15,6 +15,7 @@ from types import SimpleNamespace
 import psutil
 import pytest
 
+from experimento.output.echo_masking import SentValues
 from tests.support import shared
 from tests.support.redis_version import cache_redis_version
 
@@ -176,6 +177,7 @@ def _release_journals() -> Iterator[None]:
 def _own_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     """Forget the secrets that a test registers, which could be ordinary words in the next one."""
     monkeypatch.setattr("comun.secrets._registered", {})
+    monkeypatch.setattr("experimento.output.echo_masking._sent", SentValues())
 
 
 @pytest.fixture

@@ -1,6 +1,7 @@
 """Record an experiment file for `run.json`: each key as it was written, masked, in one spelling."""
 
 import hashlib
+import json
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -11,13 +12,22 @@ from urllib.parse import urlsplit
 from pydantic import BaseModel
 
 from celery_accounting.credentials import is_secret_variable
-from celery_accounting.secret_patterns import is_secret_field
+from celery_accounting.secret_patterns import find_anchor, find_secrets, is_secret_field, replace_spans
 from comun.inputs.variables import REFERENCE, VARIABLE, substitute
 from comun.secrets import MASK, is_url, mask
 from comun.text import clean
 from experimento.output.command_masking import mask_command
-from experimento.runs.digest_key import digest_command
-from experimento.runs.file_entries import COMMAND_LIKE_KEYS, list_defined_names, mask_entry_value, parse_collection
+from experimento.output.echo_masking import SentValues
+from experimento.output.request_masking import parse_collection
+from experimento.runs.digest_key import digest_masked_text
+from experimento.runs.file_entries import (
+    COMMAND_LIKE_KEYS,
+    CONDITION_KEYS,
+    hides_request_values,
+    is_request_key,
+    list_defined_names,
+    mask_entry_value,
+)
 from experimento.runs.models import FileEntry
 from experimento.system.file.schema import Experiment
 
@@ -39,10 +49,21 @@ class WrittenFile:
 
 
 def record_file(
-    written: WrittenFile, tables: Experiment, secrets: Sequence[str], var_dir: Path | None, *, has_other_url: bool
+    written: WrittenFile,
+    tables: Experiment,
+    secrets: Sequence[str],
+    var_dir: Path | None,
+    *,
+    sent_values: Sequence[str],
+    has_other_url: bool,
 ) -> list[FileEntry]:
-    """Return an entry for each key that has a variable or differs from its default. `var_dir` has the digests' key."""
-    entries = list(_Recorder(written, tables, secrets, has_other_url).iter_entries(tables, written.data))
+    """Return an entry for each key that has a variable or differs from its default.
+
+    `var_dir` has the digests' key. `sent_values` are those of the requests, which a condition may repeat.
+    """
+    sent = SentValues()
+    sent.add(sent_values)
+    entries = list(_Recorder(written, tables, secrets, sent, var_dir, has_other_url).iter_entries(tables, written.data))
     names = list_defined_names(entries)
 
     def show(command: str) -> str:
@@ -50,7 +71,7 @@ def record_file(
 
     for entry in entries:
         if entry["key"] in COMMAND_LIKE_KEYS:
-            entry["digest"] = digest_command(var_dir, entry.get("used", entry["value"]))
+            entry["digest"] = digest_masked_text(var_dir, entry.get("used", entry["value"]))
             entry["value"] = show(entry["value"])
             if "used" in entry:
                 entry["used"] = show(entry["used"])
@@ -62,6 +83,8 @@ class _Recorder:
     written: WrittenFile
     tables: Experiment
     secrets: Sequence[str]
+    sent: SentValues
+    var_dir: Path | None
     has_other_url: bool  # `--url` replaced the file's address
 
     def iter_entries(
@@ -84,13 +107,15 @@ class _Recorder:
     def _make_entry(self, key: str, item: str, written: Any, value: Any) -> FileEntry | None:
         """Return the entry of one key. `value` is the validated one, or None for the default."""
         value = self._normalise(key, item, value)
+        if is_request_key(key) and not key.endswith("url"):
+            written = None  # it has the same names as the value
         has_variables = any(match[1] for text in _iter_texts(written) for match in REFERENCE.finditer(text))
         is_replaced = key == "put.url" and self.has_other_url
         if value is None and not has_variables:
             return None
 
         if key == "put.url" and _SUITE in str(written):
-            used = "${SUITE_URL}" + urlsplit(value)._replace(scheme="", netloc="").geturl()
+            used = value = "${SUITE_URL}" + urlsplit(value)._replace(scheme="", netloc="").geturl()
         elif has_variables and not is_replaced and any(_iter_texts(value)):
             used = _map_texts(written, self._expand_public)
         else:
@@ -107,7 +132,32 @@ class _Recorder:
             names = (match[1] for match in REFERENCE.finditer(used_text) if match[1] in self.written.variables)
             if withheld := sorted({name for name in names if not name.startswith(_SUITE)}):
                 entry["withheld"] = withheld
+        if hides_request_values(key, used_text) or (key in CONDITION_KEYS and self._mask_echoes(value) != value):
+            entry["digest"] = self._digest_values(key, value)
         return entry
+
+    def _digest_values(self, key: str, value: Any) -> str:
+        """Digest a value without its credentials, so that a renewed session makes no other request.
+
+        As in a command, those are the variables that are named like one. So are an address's login and `Authorization`.
+        """
+        variables = self.written.variables
+        credentials = [(text, find_anchor(text)) for name, text in variables.items() if is_secret_field(name)]
+        value = _normalise_request(key, value)
+        if key.endswith("url"):
+            value = re.sub(r"//[^/?#]*@", "//", value, count=1)
+        if key.endswith("headers"):
+            value = {name: text for name, text in value.items() if name != "authorization"}
+        value = _map_texts(value, lambda text: replace_spans(text, list(find_secrets(text, credentials))))
+        return digest_masked_text(self.var_dir, json.dumps(value, sort_keys=True, default=str))
+
+    def _mask_echoes(self, condition: Any) -> Any:
+        """Mask each expected value that repeats one of a request."""
+        if isinstance(condition, Mapping):
+            return {pointer: self._mask_echoes(expected) for pointer, expected in condition.items()}
+        if condition is None or isinstance(condition, bool):
+            return condition
+        return condition if self.sent.mask(str(condition)) == str(condition) else MASK
 
     def _normalise(self, key: str, item: str, value: Any) -> Any:
         """Return None for the defaults that the schema does not know, and sort what has no order."""
@@ -153,17 +203,21 @@ class _Recorder:
 
     def _format(self, key: str, value: Any) -> str:
         """Return a value as one masked line; a table or a list as JSON. A command is left to `record_file`."""
-        name = key.rpartition(".")[2]
         if value is None:
             return ""
         if key in COMMAND_LIKE_KEYS:
             return str(value)
-        if name == "body" and isinstance(value, str):
-            value = parse_collection(value)
-        if name == "headers":
-            value = {header.lower(): content for header, content in value.items()}
-
+        value = self._mask_echoes(value) if key in CONDITION_KEYS else _normalise_request(key, value)
         return _shorten(mask_entry_value(key, value, self.secrets))
+
+
+def _normalise_request(key: str, value: Any) -> Any:
+    """Return one spelling for a body that is JSON, and for the names of headers."""
+    if key.endswith(".body") and isinstance(value, str):
+        return parse_collection(value)
+    if key.endswith(".headers"):
+        return {header.lower(): content for header, content in value.items()}
+    return value
 
 
 def _shorten(text: str) -> str:
@@ -184,6 +238,6 @@ def _iter_texts(value: Any) -> Iterator[str]:
 def _map_texts(value: Any, convert: Callable[[str], str]) -> Any:
     if isinstance(value, Mapping):
         return {name: _map_texts(inner, convert) for name, inner in value.items()}
-    if isinstance(value, list):
+    if isinstance(value, list | tuple):
         return [_map_texts(inner, convert) for inner in value]
     return convert(value) if isinstance(value, str) else value

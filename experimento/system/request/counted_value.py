@@ -7,6 +7,7 @@ from celery_accounting.secret_patterns import is_secret_field
 from comun.http.conditions import MISSING, parse_json, split_pointer, value_at
 from comun.secrets import MASK
 from comun.text import clean
+from experimento.output.echo_masking import mask_echoes
 from experimento.runs.records import NoValue, Record
 from experimento.system.request.answers import Answer
 
@@ -45,7 +46,7 @@ class ValueReader:
         The numbers follow the order in which the run saw the values. A number comes first, because each report masks
         the text again, and that could hide its end.
         """
-        text = clean(value, LONGEST_VALUE)
+        text = mask_echoes(clean(value, LONGEST_VALUE))
         taken = set(self._label_by_digest.values())
         label = text
         number = 1

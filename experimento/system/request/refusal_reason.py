@@ -12,6 +12,7 @@ from comun.http.client import REDIRECTS
 from comun.http.retry_after import parse_http_date, parse_retry_after
 from comun.i18n.language import N_, _
 from comun.text import clean
+from experimento.output.echo_masking import mask_echoes
 from experimento.output.error_masking import mask_output
 from experimento.system.request.answers import Answer
 from experimento.system.request.error_texts import find_error_texts
@@ -150,7 +151,7 @@ def read_refusal(answer: Answer, now: float, *, usual_redirect: str = "") -> Ref
     return RefusalReason(
         kind,
         answer.code,
-        words=clean(words, _MAX_WORDS),
+        words=mask_echoes(clean(words, _MAX_WORDS)),
         shows_error=bool(errors),
         retry_after=_read_retry_after(answer, now),
         is_sent_to_login=is_sent_to_login,

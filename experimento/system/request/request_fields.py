@@ -37,6 +37,10 @@ _PROTOCOL_HEADER = re.compile(
     r"|cache-control|pragma|priority|dnt|te|x-requested-with",
     re.IGNORECASE,
 )
+_OTHER_STANDARD_HEADER = re.compile(
+    r"if-.*|range|expect|date|from|via|forwarded|max-forwards|keep-alive|trailer|transfer-encoding|prefer|save-data",
+    re.IGNORECASE,
+)
 _GRAPHQL_MUTATION = re.compile(r"^\s*mutation\b\s*\w*\s*[({]", re.MULTILINE)
 _WORD = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[^\W\d_A-Z]+")
 
@@ -69,6 +73,11 @@ class RequestField(NamedTuple):
 
 
 ChangeField = Callable[[RequestField], str | None]  # the new spelling, or None to keep the value
+
+
+def is_standard_header(name: str) -> bool:
+    """Return whether HTTP or browsers define a header. Any other is the application's own, and may be a password."""
+    return bool(_PROTOCOL_HEADER.fullmatch(name) or _OTHER_STANDARD_HEADER.fullmatch(name))
 
 
 def list_fields(table: HttpRequest, folder: Path) -> list[RequestField]:
@@ -191,8 +200,12 @@ def _read_body(table: HttpRequest, folder: Path) -> str:
     """Return the body as a template. A `body_file` that is no small text has no fields."""
     if not table.body_file:
         return table.body if isinstance(table.body, str) else json.dumps(table.body, default=str)
-    path = (folder / table.body_file).resolve()
+    return escape_literal(read_small_text(folder / table.body_file))
+
+
+def read_small_text(path: Path) -> str:
+    """Return the text of a file that a request sends; "" if it is large, binary or missing."""
     try:
-        return escape_literal(files.read_text(path)) if path.stat().st_size <= DOCUMENT_LIMIT else ""
+        return files.read_text(path.resolve()) if path.stat().st_size <= DOCUMENT_LIMIT else ""
     except OSError, UnicodeDecodeError:  # the sender reports a missing file
         return ""

@@ -23,6 +23,7 @@ from comun.http.errors import ClientLimit, HttpError
 from comun.i18n.language import _, get_text, joined
 from comun.secrets import mask, register
 from comun.text import clean
+from experimento.output.request_masking import mask_path
 from experimento.system.file.http_tables import Capture, HttpRequest, Setup
 from experimento.system.request.answers import Answer, extract_value, search_first_group
 from experimento.system.request.http_request import (
@@ -240,7 +241,7 @@ class Session:
 
         `inspect` gets them before they are judged. Raises SetupFailed, or HttpError if the service is down.
         """
-        label = f"[[setup]] {number} ({step.method} {mask(urlsplit(step.url).path) or '/'})"
+        label = f"[[setup]] {number} ({step.method} {mask_path(mask(urlsplit(step.url).path)) or '/'})"
 
         def label_error(why: object) -> str:
             return joined(label, ": ", get_text(why))

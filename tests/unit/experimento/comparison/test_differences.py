@@ -1,6 +1,8 @@
 """What differs between two sides, and whether it is the test or the system."""
 
 import json
+import re
+import shutil
 from dataclasses import fields, replace
 from pathlib import Path
 from typing import get_args
@@ -185,8 +187,8 @@ def test_what_an_earlier_release_masked_otherwise_is_no_change(key, written, sto
     before, after = edited(old, new), edited(old, new)
     entry = next(entry for entry in before.plan["experiment_file"] if entry["key"] == key)
     entry["value"] = stored
-    has_command = entry.pop("digest", None) is not None
-    unrecorded = ["lo enmascarado de inject del fallo «crash»"] if has_command else []
+    del entry["digest"]
+    unrecorded = ["lo enmascarado de " + ("[put] body" if key == "put.body" else "inject del fallo «crash»")]
     assert compare_experiments([before], [after]) == Differences([], [], [], unrecorded)
     real_change = compare_experiments([before], [own_run()])
     assert real_change.of_test
@@ -199,7 +201,122 @@ def test_a_long_body_that_was_stored_with_its_secret_is_not_compared():
     assert compare_experiments([before], [after]) == SAME
     (entry,) = (entry for entry in before.plan["experiment_file"] if entry["key"] == "put.body")
     entry["value"] = f"{body[:1_000]}… (+{len(body) - 1_000}) 0123456789ab"
-    assert compare_experiments([before], [after]) == Differences([], [], [], ["el valor de put.body"])
+    del entry["digest"]
+    assert compare_experiments([before], [after]) == Differences([], [], [], ["lo enmascarado de [put] body"])
+
+
+def request_run(keys, **options):
+    """Return a run whose `[put]` has these keys, or whose address ends with this text."""
+    if keys.startswith(("/", "?")):
+        return edited("/pay", f"/pay{keys}", **options)
+    return edited('body_file = "order.json"', keys, **options)
+
+
+def store_as_released(run, key, text):
+    """Replace an entry with the text that release 1.12.0 stored for it."""
+    entries = [entry for entry in run.plan["experiment_file"] if entry["key"] != key]
+    run.plan["experiment_file"] = [*entries, {"key": key, "value": text}]
+    return run
+
+
+@pytest.mark.parametrize(
+    ("label", "keys"),
+    [
+        ("[put] url", "?code=VALUE"),
+        ("[put] url", "/T4xQ9VALUE/send"),
+        ("[put] headers", 'headers = { X-Admin = "VALUE" }'),
+        ("[put] cookies", 'cookies = { plan = "VALUE" }'),
+        ("[put] body", 'body = { items = [{ code = "VALUE" }] }'),
+        ("[put] body", 'body = "say VALUE"'),
+        ("[put] form", 'form = { code = "VALUE" }'),
+        ("[put] parts", 'parts = [{ name = "note", content = "VALUE" }]'),
+    ],
+)
+def test_another_value_of_the_request_is_noticed_with_a_common_key_and_named_as_unknown_without_one(label, keys):
+    before = request_run(keys.replace("VALUE", "trompeta"))
+    assert compare_experiments([before], [request_run(keys.replace("VALUE", "trompeta"))]) == SAME
+    for after in (
+        request_run(keys.replace("VALUE", "girasol")),
+        request_run(keys.replace("VALUE", "${WHO}"), variables={"WHO": "girasol"}),
+    ):
+        differences = compare_experiments([before], [after])
+        assert list_names(differences) == ([label], [])
+        assert "trompeta" not in str(differences)
+    elsewhere = request_run(keys.replace("VALUE", "girasol"), var_dir="other")
+    differences = compare_experiments([before], [elsewhere])
+    assert differences.of_test == []
+    assert f"lo enmascarado de {label}" in differences.unrecorded
+    assert find_differences([before, elsewhere]) == {}
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("?a=1", "?b=1"),
+        ("?a=1", "?a=1&b=1"),
+        ("body = { a = 1 }", "body = { a = 1, b = 1 }"),
+        ('body = "a=1"', 'body = "b=1"'),
+        ('body = "hello"', ""),
+        ('headers = { X-A = "1" }', 'headers = { X-B = "1" }'),
+    ],
+)
+def test_without_a_common_key_the_names_of_a_request_are_compared(before, after):
+    assert len(compare_experiments([request_run(before)], [request_run(after, var_dir="other")]).of_test) == 1
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        'headers = { Authorization = "Bearer VALUE", Accept = "text/html" }',
+        'headers = { Cookie = "${COOKIE}" }',
+        'body = { user = "ana", password = "${PASSWORD}" }',
+        "?page=2&k=${API_KEY}",
+    ],
+)
+def test_a_renewed_credential_makes_no_other_request(keys):
+    before, after = (
+        request_run(keys.replace("VALUE", secret), variables=dict.fromkeys(("COOKIE", "PASSWORD", "API_KEY"), secret))
+        for secret in ("tr0mpeta", "gira sol&1")
+    )
+    assert compare_experiments([before], [after]) == SAME
+
+
+@pytest.mark.parametrize(
+    ("keys", "key", "stored"),
+    [
+        ("?a=6&token={id}", "put.url", "http://127.0.0.1:5300/pay?a=6&token=***"),
+        ("/T4xQ9fLm2ZpR7vKd/send", "put.url", "http://127.0.0.1:5300/pay/T4xQ9fLm2ZpR7vKd/send"),
+        ('headers = { X-Admin = "trompeta" }', "put.headers", '{"x-admin": "trompeta"}'),
+        ('body = "who=trompeta&n=1"', "put.body", "who=trompeta&n=1"),
+        ('body = "who=trompeta&pin=1"', "put.body", "***"),
+        ('parts = [{ name = "pin", content = "1" }]', "put.parts", '[{"content": "***", "name": "***"}]'),
+    ],
+)
+def test_a_request_that_an_earlier_release_stored_whole_is_masked_and_is_no_change(keys, key, stored):
+    released = store_as_released(request_run(keys), key, stored)
+    assert compare_experiments([released], [released]) == SAME
+    label = f"[put] {key.removeprefix('put.')}"
+    assert compare_experiments([released], [request_run(keys)]) == Differences(
+        [], [], [], [f"lo enmascarado de {label}"]
+    )
+    change = compare_experiments([released], [own_run()])
+    assert change.of_test
+    assert not re.search("trompeta|T4xQ", str(change))
+
+
+def test_two_runs_of_an_earlier_release_still_differ_in_a_value():
+    before, after = (store_as_released(own_run(), "put.url", f"http://127.0.0.1:5300/pay?a={a}") for a in "67")
+    (difference,) = compare_experiments([before], [after]).of_test
+    assert difference.after == "http://127.0.0.1:5300/pay?a=*** (variante 2)"
+
+
+def test_the_path_that_an_earlier_release_stored_is_masked_when_its_run_is_read(tmp_path):
+    stored = ROOT / "tests" / "fixtures" / "c8426f13" / "runs" / "20270109-135701-stream"
+    folder = shutil.copytree(stored, tmp_path / "run")
+    plan = (folder / "run.json").read_text()
+    (folder / "run.json").write_text(plan.replace("/stream", "/hooks/T4xQ9fLm2ZpR7vKd/send"))
+    run = read_run(folder)
+    assert (run.plan["request"], run.plan["url"][-15:]) == ("GET /hooks/***/send", "/hooks/***/send")
 
 
 def test_the_fault_is_compared_by_its_definition():

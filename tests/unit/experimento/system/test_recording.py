@@ -3,6 +3,7 @@
 import hashlib
 import json
 import os
+import re
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -82,6 +83,78 @@ def test_a_random_word_is_masked_under_any_name(text):
     assert "k7Qp2mZx9" not in json.dumps(record(text))
 
 
+TASK = 'name = "shop"\n[app]\n[put]\ntask = "shop.pay"\n'
+ADDRESS = "http://127.0.0.1:5300/"
+
+
+@pytest.mark.parametrize("value", ["girasol", "4821", "${WHO:-girasol}", "${PIN2}"])
+@pytest.mark.parametrize(
+    ("text", "key", "stored"),
+    [
+        (PUT + 'headers = { X-Admin = "VALUE" }', "put.headers", '{"x-admin": "***"}'),
+        (PUT + 'cookies = { plan = "VALUE" }', "put.cookies", '{"plan": "***"}'),
+        (PUT + 'token = "VALUE"', "put.token", "***"),
+        (PUT + 'body = { a = [{ b = "VALUE" }, 4821, true] }', "put.body", '{"a": [{"b": "***"}, "***", "***"]}'),
+        (PUT + """body = '["VALUE", {"n": 4821}]'""", "put.body", '["***", {"n": "***"}]'),
+        (PUT + 'body = "a=VALUE&b=2"', "put.body", "a=***&b=***"),
+        (PUT + 'body = "<a>VALUE</a>"', "put.body", "***"),
+        (PUT + 'body = "Z2lyYXNvbA=="', "put.body", "***"),  # no field's name
+        (PUT + 'body = { "girasol@example.org" = "VALUE" }', "put.body", '{"***": "***"}'),
+        (PUT + 'form = { a = ["VALUE", 4821] }', "put.form", '{"a": ["***", "***"]}'),
+        (PUT + 'parts = [{ name = "a", content = "VALUE" }]', "put.parts", '[{"content": "***", "name": "a"}]'),
+        (PUT + 'files.name = { filename = "VALUE" }', "put.files", '{"name": [{"filename": "***"}]}'),
+        (PUT.replace("/pay", "/pay?code=VALUE&VALUE#VALUE"), "put.url", ADDRESS + "pay?code=***&***"),
+        (TASK + 'args = ["VALUE", 4821]', "put.args", '["***", "***"]'),
+        (TASK + 'kwargs = { a = "VALUE" }', "put.kwargs", '{"a": "***"}'),
+        (PUT + f'[[setup]]\nurl = "{ADDRESS}?a=VALUE"', "setup.url", ADDRESS + "?a=***"),
+        (PUT + f'[monitor]\nurl = "{ADDRESS}"\nheaders.a = "VALUE"', "monitor.headers", '{"a": "***"}'),
+        (TASK + f'[[witness]]\nurl = "{ADDRESS}{{id}}?a=VALUE"', "witness.url", ADDRESS + "{id}?a=***"),
+        (FAULT + f'inject = "x"\nconfirm_url = "{ADDRESS}?a=VALUE"', "fault.confirm_url", ADDRESS + "?a=***"),
+        (
+            PUT + 'form.a = "VALUE"\n[request]\nwhere = { "/a" = "VALUE", "/b" = 42 }',
+            "request.where",
+            '{"/a": "***", "/b": 42}',
+        ),
+    ],
+)
+def test_only_the_names_of_a_request_are_recorded(text, key, stored, value):
+    entries = record(text.replace("VALUE", value), PIN2="4821")
+    entry = next(entry for entry in entries if entry["key"] == key)
+    assert entry.get("used", entry["value"]) == stored
+    assert not re.search("girasol|4821", json.dumps(entries))
+
+
+@pytest.mark.parametrize(
+    "path",
+    [
+        "/",
+        "/api/v2/line-items/",
+        "/oauth2/getUserById",
+        "/.well-known/health.json",
+        "/replica-1/se%C3%B1al",
+        "/healthcheck/17",
+    ],
+)
+def test_a_path_of_plain_words_is_shown(path):
+    assert parse_system(PUT.replace("/pay", path), Path("experiment.toml"), {}.get).asked == f"GET {path}"
+
+
+@pytest.mark.parametrize(
+    "segment",
+    [
+        *("T4xQ9fLm2ZpR7vKd", "TxQfLmZpRvKd", "xqzvbnmwrt", "violeta73", "4821", "GIRASOL", "ana@example.org"),
+        *("0b9c6a52-7c1e-4f0e-9d55-3a1f2b4c5d6e", "pay;s=girasol", "${HOOK:-T4xQ9fLm}", "${PIN2}"),
+    ],
+)
+def test_any_other_segment_of_a_path_is_masked(segment):
+    system = parse_system(PUT.replace("/pay", f"/hooks/{segment}/send"), Path("experiment.toml"), {"PIN2": "4821"}.get)
+    (entry,) = (entry for entry in system.list_entries() if entry["key"] == "put.url")
+    assert system.asked == "GET /hooks/***/send"
+    assert system.shown_url == entry.get("used", entry["value"]) == ADDRESS + "hooks/***/send"
+    assert entry["value"] in (system.shown_url, ADDRESS + "hooks/${PIN2}/send")
+    assert system.at(system.tables.put.url).list_options()[-1] == system.shown_url
+
+
 def test_a_variable_stays_as_written_and_only_a_public_value_is_added():
     variables = {"WHO": "trompeta", "WAIT": "3", "API_TOKEN": "1234"}
     entries = record(FAULT + 'inject = "./stop ${WHO} ${WAIT} ${API_TOKEN}"', **variables)
@@ -117,7 +190,7 @@ def test_only_the_owner_of_the_key_can_repeat_the_digest_of_a_command(tmp_path):
 
 
 def test_a_long_body_is_cut_but_its_end_still_counts():
-    first, second = (record(PUT + f'body = "{"x " * 5_000}{end}"') for end in "ab")
+    first, second = (record(PUT + f'body = "{"x=1&" * 5_000}{end}=1"') for end in "ab")
     assert first != second
     assert len(json.dumps(first)) < 2_000
 
@@ -278,6 +351,15 @@ def test_without_a_common_key_a_file_of_secrets_is_not_compared(tmp_path, earlie
     differences = compare(before, digest(tmp_path))
     assert differences.files == []
     assert differences.uncompared == [".env, con secretos y sin una clave común (VAR_DIR/digest.key)"]
+
+
+@pytest.mark.parametrize("keys", ['body_file = "./order.json"', 'files = { order = "order.json" }'])
+def test_a_guess_at_a_file_that_the_request_sends_cannot_be_confirmed(tmp_path, keys):
+    (tmp_path / "order.json").write_text('{"codigo": 4821}')
+    before = digest(tmp_path, PUT + keys)
+    assert hash_plainly(tmp_path / "order.json") not in json.dumps(before)
+    (tmp_path / "order.json").write_text('{"codigo": 4822}')
+    assert compare(before, digest(tmp_path, PUT + keys)).files == ["order.json"]
 
 
 def test_an_export_is_no_part_of_the_system_until_its_content_is_the_users(tmp_path, monkeypatch):
