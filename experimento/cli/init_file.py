@@ -197,6 +197,8 @@ def _generate_from_url(url: str, order: DiscoveryRequest, vault: Vault) -> str:
             )
         )
     url = _protect_url("APP_URL", url.rstrip("/") if operation else url, vault)
+    if "://" in url:  # otherwise one variable holds all of it
+        url = vault.move_segments(url)
     if workers:  # otherwise the file has no broker
         written_address = _protect_url("APP_BROKER_URL", written_address, vault)
         options = vault.protect_options(options)

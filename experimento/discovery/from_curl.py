@@ -50,6 +50,7 @@ from experimento.system.file.success_flags import find_success_flags
 from experimento.system.request.refusal_reason import RefusalKind, RefusalReason
 from experimento.system.request.request_fields import RequestField
 from experimento.system.request.request_values import RequestPart
+from experimento.system.request.variation import plan_variation
 
 _LOADER = "celery_accounting.loader:Loader"
 _PASSWORD_FIELD = re.compile(rb"""<input\b[^<>]*\btype\s*=\s*["']?password""", re.IGNORECASE)
@@ -155,6 +156,7 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         request["where"] = where
     if not where:
         _skip_redirects(put, browser, attempt, report)
+    _move_private_values(put, browser, vault)
     lines = format_header(order, vault)
     for step in browser.steps:
         lines += toml_text.format_table("[[setup]]", step.table())
@@ -163,6 +165,14 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         "[request]", request | ({"id": match.place} if match and match.place else {}), comments
     )
     return "\n".join([*lines, *draft.lines, ""]), env_file.format_variables(vault.values)
+
+
+def _move_private_values(put: Call, browser: Browser, vault: Vault) -> None:
+    system = browser.build_system(put)
+    _table, variation = plan_variation(system.tables.put, put.vary, system.folder)
+    for step in browser.steps:
+        vault.move_private_values(step)
+    vault.move_private_values(put, {varied.text for fields in variation.fields.values() for varied in fields})
 
 
 def choose_where(response: Response) -> dict[str, bool]:

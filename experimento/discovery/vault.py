@@ -2,7 +2,8 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -12,10 +13,12 @@ from comun.inputs.variables import VARIABLE, escape_for_query, escape_literal
 from comun.secrets import is_secret, register
 from experimento.discovery.call import REFERENCE, Call, mark_reference
 from experimento.discovery.words import Lookup
-from experimento.system.request.request_values import RequestPart, RequestValue
+from experimento.output.request_masking import is_plain_segment
+from experimento.system.file.http_tables import PLACEHOLDER
+from experimento.system.request.request_fields import is_standard_header
+from experimento.system.request.request_values import RequestPart, RequestValue, rewrite_url
 
 SCHEME = re.compile(r"(?:(?:Bearer|Token|JWT|Basic|Api-?Key) +)?", re.IGNORECASE)  # of an Authorization header
-_SHORTEST_IN_PATH = 12  # characters; `/auth/login` holds no secret
 
 
 class Vault:
@@ -47,15 +50,40 @@ class Vault:
         return protected
 
     def protect(self, call: Call) -> None:
-        """Replace the secrets of a request."""
+        """Replace the credentials of a request before it is sent, so that no message shows them."""
         call.rewrite(self._replace_secret)
         for upload in call.uploads:
             if "filename" in upload and holds_secret(content := upload.get("content", "")):
                 upload["content"] = self._store_secret(RequestValue(RequestPart.BODY, "UPLOAD", content))
 
+    def move_private_values(self, call: Call, varied: Collection[str] = ()) -> None:
+        """Replace the application's own headers, and the segments of the path that are no plain words.
+
+        Call it last: the request's id has to become `{id}` first, and the `varied` values stay as samples.
+        """
+        call.rewrite(partial(self._move_private_value, varied))
+
+    def move_segments(self, url: str) -> str:
+        """Return an address with variables for the segments of its path that are no plain words."""
+        return REFERENCE.sub(r"\1", rewrite_url(url, partial(self._move_private_value, ())))
+
+    def _move_private_value(self, varied: Collection[str], value: RequestValue) -> str | None:
+        part, name, text, _spelling = value
+        has_placeholder = any(pattern.search(text) for pattern in (REFERENCE, PLACEHOLDER, VARIABLE))
+        if not text or has_placeholder or text in varied:
+            return None
+        if part is RequestPart.HEADER and not is_standard_header(name):
+            return self._store_value(value)
+        if part is RequestPart.PATH and not is_plain_segment(value.spelling):
+            return self._store_value(value._replace(name="URL_SEGMENT"))
+        return None
+
     def _replace_secret(self, value: RequestValue) -> str | None:
         part, name, text, spelling = value
-        is_named = is_secret(name) and (part is not RequestPart.PATH or len(text) >= _SHORTEST_IN_PATH)
+        if part is RequestPart.PATH:  # it is named after the segment before it, as in `/auth/login`
+            is_named = is_secret(name) and not is_plain_segment(spelling)
+        else:  # an `Idempotency-Key` may yet be varied
+            is_named = is_secret_field(name) if part is RequestPart.HEADER else is_secret(name)
         scheme = SCHEME.match(spelling or text) if name.lower().endswith("authorization") else None
         prefix = scheme[0] if scheme else ""
         secret = text.removeprefix(prefix)
@@ -66,8 +94,11 @@ class Vault:
         return prefix + self._store_secret(RequestValue(part, name, secret, spelling.removeprefix(prefix)))
 
     def _store_secret(self, value: RequestValue) -> str:
-        """Store a secret decoded if the file's reader will restore its spelling, and otherwise as it was pasted."""
         register(value.text)
+        return self._store_value(value)
+
+    def _store_value(self, value: RequestValue) -> str:
+        """Store a value decoded if the file's reader will restore its spelling, and otherwise as it was pasted."""
         if _is_respelled(value) or escape_literal(value.text) != value.text:
             return mark_reference(self.variable(value.name, value.spelling or value.text).replace("}", ":raw}"))
         return mark_reference(self.variable(value.name, value.text))

@@ -29,6 +29,7 @@ def call_of(options):
 def protected(options, **environment):
     call, vault = call_of(options), Vault(environment.get)
     vault.protect(call)
+    vault.move_private_values(call)
     text = "\n".join(["name = 'a'", *toml_text.format_table("[put]", call.table())])
     return text, reading.parse_system(
         text, Path("a.toml"), lambda name: environment.get(name) or vault.values.get(name)
@@ -51,6 +52,10 @@ def protected(options, **environment):
         "a/?apiKey=hidden&page=2",
         f"a/hooks/{JWT}/run",
         "a/token/hidden-0123456789",
+        "a/hooks/hidden7Q/send",
+        "a/users/hidden%40example.org/1234",
+        "a -H 'X-Admin: hidden' -H 'Tenant: 1234'",
+        """a -H 'X-Filter: {"a": "hidden $5"}'""",
         """a --json '{"user": {"name": "ana", "password": "hidden\\"", "pin": 1234, "age": null}}'""",
         """a --json '{"callback": "amqp://ana:hidden@b/"}'""",
         """a --json '{"query": "mutation { login(password: \\"hidden\\") }"}'""",
@@ -61,6 +66,11 @@ def test_a_secret_leaves_the_file_and_comes_back_unchanged(options):
     assert "hidden" not in text + system.shown_url + system.asked
     assert "1234" not in text
     assert system.tables.put == type(system.tables.put)(**call_of(options).table())
+
+
+def test_standard_headers_plain_words_and_placeholders_stay():
+    text, _system = protected("a/api/v2/line-items -H 'Accept: a/b' -H 'If-None-Match: x' -H 'X-Request-Id: {id}'")
+    assert "${" not in text.replace("${'{id}'}", "")
 
 
 def test_ordinary_values_stay_and_the_environment_is_not_shadowed():
