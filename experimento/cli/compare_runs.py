@@ -27,7 +27,7 @@ from experimento.comparison.judged import JudgedSides, judge_sides
 from experimento.comparison.page import render_page, summarize_page
 from experimento.comparison.repetition import MIN_RUNS
 from experimento.comparison.sides import NO_FAULT, RunComparison, compare_folders, find_runs_by_fault
-from experimento.comparison.statements import find_inject_command
+from experimento.comparison.statements import describe_injection
 from experimento.comparison.two_runs import Change, find_undecided
 from experimento.exits import Exit
 from experimento.faults.catalogue import build_suite_faults
@@ -149,7 +149,7 @@ def _describe_fault(comparison: RunComparison) -> str:
     """Return what a fault does: the command that the file gave, or the title of a built-in fault; "" if unknown."""
     plan = comparison.runs[-1].plan
     name = plan["fault"]["name"] if "fault" in plan else comparison.fault_name
-    if command := find_inject_command(plan, name):
+    if command := describe_injection(plan, name):
         return command
     is_built_in = "fault" in plan or "experiment" not in plan
     fault = build_suite_faults([name.rpartition("-")[0]]).get(name) if name and is_built_in else None

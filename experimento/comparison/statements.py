@@ -52,12 +52,17 @@ def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str)
     return rows
 
 
-def find_inject_command(plan: RunPlan, fault_name: str) -> str:
-    """Return a fault's `inject`, masked; "" if the experiment file has none."""
-    entries = read_entries(plan)
-    return next(
-        (entry["value"] for entry in entries if (entry["key"], entry.get("item")) == ("fault.inject", fault_name)), ""
-    )
+def describe_injection(plan: RunPlan, fault_name: str) -> str:
+    """Return a fault's `inject`, masked, with its `component` if it has one; "" if the file has no such command."""
+    entries = (entry for entry in read_entries(plan) if entry.get("item") == fault_name)
+    entry_by_key = {entry["key"]: entry for entry in entries}
+    if "fault.inject" not in entry_by_key:
+        return ""
+    command = entry_by_key["fault.inject"]["value"]
+    component = entry_by_key.get("fault.component")
+    if name := component and component.get("used", component["value"]):
+        return f"{_('componente: {name}', name=name)}; {command}"
+    return command
 
 
 def _describe_sides(sides: Sequence[Side], describe: Callable[[Side], str]) -> str:

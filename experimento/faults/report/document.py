@@ -16,7 +16,7 @@ from experimento.causes import findings as finding_texts
 from experimento.comparison.judged import JudgedRun
 from experimento.comparison.opening import build_run_opening
 from experimento.comparison.sides import StoredFault
-from experimento.comparison.statements import find_inject_command
+from experimento.comparison.statements import describe_injection
 from experimento.exits import Exit
 from experimento.faults.plan import FaultLoad
 from experimento.faults.report.fault_run import FaultRun
@@ -224,7 +224,7 @@ def _build_opening(fault_run: FaultRun) -> Document:
     stored = StoredFault(fault=name, exit=fault_run.exit, injected=result.injected, undone=result.undone)
     results = {item["text"]: item for item in summary["requirements"]}
     judged = JudgedRun(run, stored, measure_run(run), summary, results)
-    title = find_inject_command(run.plan, name) or fault_run.fault.title
+    title = describe_injection(run.plan, name) or fault_run.fault.title
     return build_run_opening(judged, name, title, _draw_charts(fault_run)[:1])
 
 

@@ -58,7 +58,10 @@ class CommandFault(Table):
     Optional for `sql`, and for a `command` that exits: each row or line is then a fault.
     """
     component: str = ""
-    """Replaces `{component}` in `[monitor]`. Default: the fault's name."""
+    """What it breaks. Pages show it beside `inject`, and it replaces `{component}` in `[monitor]`.
+
+    Default: the fault's name.
+    """
     lasts: PositiveTime = 5.0
     """Time from the fault's beginning to `undo`; the minimum, if a monitor times it. Requirements raise the default.
 
