@@ -21,6 +21,7 @@ from experimento.cli.options.output import warn_of_wrong_extension
 from experimento.comparison import comparability, history_report
 from experimento.comparison import report as comparison_report
 from experimento.comparison.aspects import Aspect
+from experimento.comparison.differences import list_uncompared_request_parts
 from experimento.comparison.folder import read_history
 from experimento.comparison.history import MIN_HISTORY, get_latest_changes
 from experimento.comparison.judged import JudgedSides, judge_sides
@@ -266,6 +267,9 @@ def _warn_unknown(runs: Sequence[Run]) -> None:
             for aspect, names in unknown.items()
         )
         echo(clean(_("Sin comprobar, porque no consta del todo: {parts}.", parts=parts), _LONGEST), err=True)
+    if names := ", ".join(list_uncompared_request_parts(runs)):
+        warning = _("Sin una clave común (VAR_DIR/digest.key), solo se comparan los nombres en {names}.", names=names)
+        echo(clean(warning, _LONGEST), err=True)
 
 
 def _suggest_overrides(blocking: set[Aspect]) -> None:

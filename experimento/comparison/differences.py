@@ -20,7 +20,13 @@ from experimento.comparison.key_classes import KeyClass, classify, find_class
 from experimento.comparison.system_files import iter_uncompared_files, list_changed_files, list_digests
 from experimento.runs.edits import lacks_named_files
 from experimento.runs.events import EventKind
-from experimento.runs.file_entries import UNKNOWN_VALUE, differ_only_in_masks, read_entries, read_service_digest
+from experimento.runs.file_entries import (
+    UNKNOWN_VALUE,
+    differ_only_in_masks,
+    is_request_key,
+    read_entries,
+    read_service_digest,
+)
 from experimento.runs.models import FileEntry, Provenance
 from experimento.runs.records import ConnectionMode
 from experimento.runs.run_folder import Run
@@ -121,6 +127,12 @@ def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differen
         is_only_experiment_file=bool(system_keys) and system_keys <= file_keys and not files,
         uncompared=[*map(clean, iter_uncompared_files(runs))],
     )
+
+
+def list_uncompared_request_parts(runs: Sequence[Run]) -> list[str]:
+    """Return the parts of requests whose names agree, and whose values no common key can compare."""
+    rows = _iter_rows([_read_file(run) for run in runs])
+    return [row.label for row in rows if is_request_key(row.subject.key) and _may_hide_change(row)]
 
 
 def _iter_rows(recorded: Sequence[_Values | None]) -> Iterator[_Row]:
