@@ -13,6 +13,7 @@ from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
 from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.output.request_masking import mask_address
 from experimento.sources.lines import LinePattern
 from experimento.system.evidence.monitor_api import MonitorApi, NotFound
 from experimento.system.file.fault_tables import Monitor
@@ -27,7 +28,8 @@ class StateUrl:
 
     def __init__(self, monitor: Monitor) -> None:
         parts = urlsplit(monitor.url)
-        self.name = mask(parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl())
+        address = parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
+        self.name = mask_address(mask(address))
         self._monitor = monitor
         self._headers = {**({"Authorization": f"Bearer {monitor.token}"} if monitor.token else {}), **monitor.headers}
 

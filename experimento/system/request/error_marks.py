@@ -18,6 +18,7 @@ import msgspec
 from comun.http.conditions import EMPTY, is_empty, join_pointer, parse_json, value_at
 from comun.i18n.language import _
 from comun.text import clean
+from experimento.output.echo_masking import mask_echoes
 from experimento.runs.records import Record, RequestOutcome
 from experimento.system.file.scaffold import format_condition, is_plain_word
 from experimento.system.file.schema import Put, Request
@@ -121,7 +122,8 @@ class ErrorMarkReader:
         usual = value_at(parse_json(self._sound_body), mark.pointer)
         if is_empty(usual):
             return EMPTY
-        return usual if isinstance(usual, int) or is_plain_word(usual) else mark.success
+        is_shown = (isinstance(usual, int) or is_plain_word(usual)) and mask_echoes(str(usual)) == str(usual)
+        return usual if is_shown else mark.success
 
 
 def reads_error_marks(request: Request) -> bool:
