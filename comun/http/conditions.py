@@ -69,6 +69,7 @@ def split_pointer(pointer: str) -> tuple[str, ...]:
 
 
 def join_pointer(parent: str, key: str) -> str:
+    """Return the JSON pointer to a key of the object at `parent`."""
     return f"{parent}/{key.replace('~', '~0').replace('/', '~1')}"
 
 

@@ -66,7 +66,7 @@ _ROWS = (
     (KeyClass.NONE, "run.", "receptor_has_outages replaced_receptors"),
     (KeyClass.NONE, "run.", "is_deadline_default"),
     # What happened in the run.
-    (KeyClass.NONE, "run.", "accepted_statuses sufficient_deadline"),
+    (KeyClass.NONE, "run.", "accepted_statuses error_marks sufficient_deadline"),
     (KeyClass.NONE, "run.", "started ended joined interrupted abandoned recorded evidence events_from generator"),
     (KeyClass.NONE, "run.", "warnings stalled problems independent_tasks surplus_checks buffered_witnesses"),
     (KeyClass.NONE, "run.", "connections handshake repeated redirected affinity_cookie are_problems_masked"),

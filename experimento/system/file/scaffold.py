@@ -198,6 +198,7 @@ def format_condition(pointer: str, value: Any) -> str:
 
 
 def is_plain_word(value: object) -> bool:
+    """Return whether a value is one short word, such as a state, and so may be shown."""
     return isinstance(value, str) and value.isalpha() and len(value) <= _MAX_WORD
 
 

@@ -137,6 +137,11 @@ def test_a_kill_during_a_rotation_neither_loses_nor_repeats(tmp_path: Path, mome
     assert clean(tmp_path).archived == 6
 
 
+def resume_rotation(folder: str) -> None:
+    with closing(Ledger(Path(folder), max_size=1, kept=2)) as ledger:
+        receive(ledger, 3)
+
+
 def test_verify_is_clean_if_a_stalled_rotation_resumes_while_it_reads(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -145,9 +150,9 @@ def test_verify_is_clean_if_a_stalled_rotation_resumes_while_it_reads(
     has_checks, attempts = text_file.has_checks, itertools.count(1)
 
     def resume_in_second_attempt(*arguments):
-        if next(attempts) == 2:
-            with closing(Ledger(tmp_path, max_size=1, kept=2)) as ledger:
-                receive(ledger, 3)
+        if next(attempts) == 2:  # in its own process, since SQLite would share this one's read-only index
+            program = f"import {__name__} as test; test.resume_rotation({str(tmp_path)!r})"
+            assert forks.run([sys.executable, "-c", program], cwd=ROOT).returncode == 0
         return has_checks(*arguments)
 
     monkeypatch.setattr(text_file, "has_checks", resume_in_second_attempt)

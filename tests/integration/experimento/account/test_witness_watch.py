@@ -183,7 +183,7 @@ def test_what_redis_had_before_the_load_does_not_count(tmp_path, broker_url, key
 def test_a_url_that_confirms_a_job_before_its_request_proves_nothing(tmp_path):
     class Yesterday(Handler):
         def do_GET(self):
-            self.answer(200, {})
+            self.answer(200 if int(self.path.rpartition("-")[2]) < 1_000 else 404, {})
 
     with serving(handler=Yesterday) as web:
         system = write_system(tmp_path, f"url = '{web.url}/{{id}}'", THEIR_IDS)
