@@ -175,6 +175,8 @@ class LogFile:
                 file.may_repeat_until = -1
                 return entries
         are_known = self._known.find(texts, in_any_file=is_block)
+        if self._known.has_tail_in(texts):  # it was trimmed, and so has no more to bring back
+            file.may_be_rebuilt = False
         file.may_be_refilled = is_block and are_known[-1]
         pairs = zip(entries, are_known, strict=True)
         return [line for line, is_known in pairs if line.latest > file.may_repeat_until or not is_known]
@@ -234,6 +236,15 @@ class _KnownLines:
         room = max(0, 2 * self._file_from - len(self._hashes))
         are_known = np.isin(list(map(hash, lines[:room])), earlier)
         return int(np.append(are_known, False).argmin())
+
+    def has_tail_in(self, lines: Sequence[str]) -> bool:
+        """Return whether these lines begin with the last known ones, and could not be just the first ones again."""
+        hashes = memoryview(array("q", map(hash, lines)))
+        known = memoryview(self._hashes[self._kept_from :])
+        for length in range(1, min(len(hashes), len(known)) + 1):
+            if hashes[:length] == known[-length:]:
+                return length == len(known) or hashes[:length] != known[:length]
+        return False
 
     def ends_with_any(self, lines: Iterable[str]) -> bool:
         return not set(map(hash, lines)).isdisjoint(self._hashes[-_LAST_LINES:])

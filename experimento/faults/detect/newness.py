@@ -67,21 +67,26 @@ def _drop_returned(lines: Sequence[Arrival]) -> list[Arrival]:
 
 
 def _find_first_block(lines: Sequence[Arrival]) -> list[Arrival]:
-    """Return the first lines if several entries came in one reading, with those that followed without a pause.
+    """Return the first lines if several entries came in one reading, with those that followed in blocks.
 
-    A long history takes several readings. A reading of one entry ends it, and so does a silence.
+    A long history takes several readings, and may stall. It has ended when an entry comes alone. If none ever does, as
+    in a buffered log, a silence ends it.
     """
+    readings = [list(group) for _at, group in groupby(lines, key=lambda line: line.at)]
+    ends_at_silence = not any(map(_is_one_entry, readings))
     block: list[Arrival] = []
-    for at, group in groupby(lines, key=lambda line: line.at):
-        together = list(group)
-        pause = together[0].after - block[-1].at if block else 0
-        is_one_entry = len(together) == 1 or (together[0].id and len({line.id for line in together}) == 1)
-        if pause >= BLOCK_SILENCE or (is_one_entry and not (block and at - block[-1].at <= BLOCK_GAP)):
+    for reading in readings:
+        if _is_one_entry(reading):
+            is_end_of_block = block and reading[0].at - block[-1].at <= BLOCK_GAP
+            return block + reading if is_end_of_block else block
+        if ends_at_silence and block and reading[0].after - block[-1].at >= BLOCK_SILENCE:
             break
-        block += together
-        if is_one_entry:
-            break
+        block += reading
     return block
+
+
+def _is_one_entry(lines: Sequence[Arrival]) -> bool:
+    return len(lines) == 1 or (bool(lines[0].id) and len({line.id for line in lines}) == 1)
 
 
 def drop_reprints(lines: Sequence[Arrival], earlier_ids: Collection[str]) -> Sequence[Arrival]:

@@ -23,6 +23,7 @@ from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 SECOND = 1_000_000
 _DEFAULT_LASTS = SECOND  # lines of one id this close to its first are one fault, or one alarm
 _LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long before its fault
+_LEAD_BY_ID = SECOND  # an alarm that names its fault may even be written before it
 _LEAST_PATIENCE = 10 * SECOND  # an alarm after the timeout may still be a late answer
 BLOCK_GAP = 20_000  # the most between two lines of one block
 BLOCK_SILENCE = 250_000  # the least before a block
@@ -48,6 +49,7 @@ class Standing(Enum):
     PAIRED = auto()
     LATE = auto()  # its likely partner is further away than the timeout
     UNSURE = auto()  # its partner may be in a buffer, in a gap, or before the run
+    DISTANT = auto()  # an alarm far from each fault of its id, where ids are reused: it is a reminder, or it is false
     IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
 
 
@@ -62,6 +64,7 @@ class LogEvent:
     answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
     may_share_alarm: bool = False  # the alarm of another fault may have answered this one too
     is_recurring: bool = False  # an earlier fault had its id, so without an alarm it may be that one again
+    may_be_continued: bool = False  # a later fault has its id, and so may have been given its alarm
     gap: Gap | None = None  # in which its partner may be
 
     @property
@@ -101,8 +104,8 @@ class Pairing:
     chance: float  # that a fault which the monitor missed was paired all the same
 
     def count_recurring(self) -> int:
-        """Count the faults without an alarm that may be earlier ones again."""
-        return sum(fault.is_recurring and fault.answer is None for fault in self.faults)
+        """Count the faults without an alarm that may be the same as another of their id."""
+        return sum((fault.is_recurring or fault.may_be_continued) and not fault.answer for fault in self.faults)
 
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
@@ -114,9 +117,14 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     patience = max(_LEAST_PATIENCE, 2 * timeout)
     buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
 
+    reach = inf  # how far from a fault an alarm of its id is surely about it
     if is_by_id:
         limit = None if buffered_logs else rules.timeout
-        _pair_by_id(faults, alarms, limit, window=limit or (patience if rules.lasts else inf), lead=max(_LEAD, burst))
+        are_ids_reused = len({fault.line.id for fault in faults}) < len(faults)
+        if are_ids_reused and not buffered_logs:
+            reach = patience
+        window = limit or (inf if rules.joins_recurring else patience)
+        _pair_by_id(faults, alarms, limit or reach, window=window, reach=reach)
         timeout = rules.timeout or patience
     elif not buffered_logs:
         _pair_by_arrival(faults, alarms, timeout, Standing.PAIRED)
@@ -130,7 +138,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
 
     start, end = rules.start, rules.end
     if not buffered_logs:
-        start = _trim_ends(faults, alarms, rules, 0 if is_by_id else timeout)
+        start = _trim_ends(faults, alarms, rules, 0 if is_by_id else timeout, reach)
     elif not is_by_id:
         _mark_alone([*faults, *alarms], Standing.UNSURE)
     for events in buffered_logs:
@@ -162,11 +170,12 @@ def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[Lo
     is_buffered = _arrive_in_blocks(faults)
     if is_buffered:
         faults = _join_neighbours(faults)
-    seen_ids = set[str]()
-    for fault in faults:
-        fault.is_recurring = fault.line.id in seen_ids and (is_buffered or not rules.lasts)
-        seen_ids.add(fault.line.id)
-        if not rules.has_ids:
+    if is_buffered or not rules.lasts:
+        for same_id in _group_by_id(faults).values():
+            for earlier, later in pairwise(same_id):
+                earlier.may_be_continued = later.is_recurring = True
+    if not rules.has_ids:
+        for fault in faults:
             fault.line = fault.line._replace(id="")
     return faults, rules.has_ids
 
@@ -182,12 +191,18 @@ def _join_neighbours(events: Sequence[LogEvent]) -> list[LogEvent]:
 
 
 def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
-    """Return whether the ids are mostly distinct, or keep being new. A few that keep coming back name components."""
+    """Return whether the ids are mostly distinct, keep being new, or count up between restarts.
+
+    A few that keep coming back in any order name components.
+    """
     ids = [event.line.id for event in events]
     if not any(ids):
         return False
     first_half, second_half = set(ids[: len(ids) // 2]), set(ids[len(ids) // 2 :])
-    return 2 * len(set(ids)) > len(ids) or 2 * len(second_half - first_half) > len(second_half)
+    are_distinct = 2 * len(set(ids)) > len(ids)
+    keep_being_new = 2 * len(second_half - first_half) > len(second_half)
+    rises = sum((len(earlier), earlier) < (len(later), later) for earlier, later in pairwise(ids))
+    return are_distinct or keep_being_new or 3 * rises > 2 * len(ids)
 
 
 def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
@@ -244,31 +259,36 @@ def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]
 
 
 def _pair_by_id(
-    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: int | None, *, window: float, lead: int
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: float, *, window: float, reach: float
 ) -> None:
     """Give each alarm to the oldest unanswered fault of its id within the `window`, or else to the latest.
 
-    An id's first alarm may come before its fault. A later one may do so only by `lead`: a reminder about fault 7 must
-    not answer the fault 7 that follows a restart.
+    An id's first alarm may come before its fault by `reach`. A later one may do so only by `_LEAD_BY_ID`: a reminder
+    about fault 7 must not answer the fault 7 that follows a restart.
     """
     waiting_by_id = dict(_group_by_id(faults))
-    answered_ids = set[str]()
+    answered_by_id: dict[str, LogEvent] = {}
     for alarm in alarms:
         if (waiting := waiting_by_id.get(alarm.line.id)) is None:
             continue
-        begun = list(takewhile(partial(_has_begun, alarm.at + lead), waiting))
-        if not begun and alarm.line.id in answered_ids:
-            alarm.standing = Standing.IGNORED
+        answered = answered_by_id.get(alarm.line.id)
+        begun = list(takewhile(partial(_has_begun, alarm.at + _LEAD_BY_ID), waiting))
+        if begun:
+            fault = next((fault for fault in begun if alarm.line.after <= fault.last_at + window), begun[-1])
+        elif answered:
+            alarm.standing = Standing.IGNORED if alarm.line.after <= answered.last_at + reach else Standing.DISTANT
             continue
-        timely = (fault for fault in begun if alarm.line.after <= fault.last_at + window)
-        fault = next(timely, begun[-1] if begun else waiting[0])
+        elif _has_begun(alarm.at + reach, waiting[0]):
+            fault = waiting[0]
+        else:
+            alarm.standing = Standing.DISTANT
+            continue
         waiting.remove(fault)
-        answered_ids.add(alarm.line.id)
-        is_late = timeout is not None and alarm.line.after > fault.last_at + timeout
-        _link(fault, alarm, Standing.LATE if is_late else Standing.PAIRED)
+        answered_by_id[alarm.line.id] = fault
+        _link(fault, alarm, Standing.LATE if alarm.line.after > fault.last_at + timeout else Standing.PAIRED)
 
 
-def _has_begun(time: int, fault: LogEvent) -> bool:
+def _has_begun(time: float, fault: LogEvent) -> bool:
     return fault.line.after <= time
 
 
@@ -314,17 +334,20 @@ def _mark_shared_alarms(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], 
         fault.may_share_alarm = following < len(alarms) and alarms[following].line.after <= fault.last_at + window
 
 
-def _trim_ends(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int) -> int:
+def _trim_ends(
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, timeout: int, reach: float
+) -> int:
     """Ignore what may have its partner outside the run. Return the moment from which an alarm can be false.
 
-    `timeout` is 0 for lines that are paired by id.
+    `timeout` is 0 for lines that are paired by id. An alarm beyond `reach` may be of another fault, and shows no lag.
     """
     lags = np.array([0, *(fault.answer.at - fault.last_at for fault in faults if fault.answer)], float)
+    lags = lags[lags <= reach]
     lag = 2 * (round(pick_nearest_rank(lags, 0.95)) + _LEAD)
     lead = 2 * round(pick_nearest_rank(-lags, 0.95)) + _LEAD
-    _mark_alone(
-        (alarm for alarm in alarms if not rules.start + lag <= alarm.at <= rules.until - lead), Standing.IGNORED
-    )
+    for alarm in (*_select(alarms, Standing.ALONE), *_select(alarms, Standing.DISTANT)):
+        if not rules.start + lag <= alarm.at <= rules.until - lead:
+            alarm.standing = Standing.IGNORED
     # The alarm of an earlier fault can take the first fault of the run, and leave that one's alarm alone.
     _mark_alone((alarm for alarm in alarms if alarm.at < rules.start + 2 * timeout), Standing.UNSURE)
     first_faults = [fault for fault in faults if fault.at < rules.start + lead]
@@ -400,7 +423,8 @@ def _take_until_pair(events: Sequence[LogEvent]) -> Sequence[LogEvent]:
 def _estimate_chance_by_id(alarms: Sequence[LogEvent]) -> float:
     """A voter that blames every request names every wrong one too. Trust none if a third of its alarms are false."""
     decided = len(alarms) - len(_select(alarms, Standing.UNSURE))
-    return float(3 * len(_select(alarms, Standing.ALONE)) >= decided > 0)
+    strays = len(_select(alarms, Standing.ALONE)) + len(_select(alarms, Standing.DISTANT))
+    return float(3 * strays >= decided > 0)
 
 
 def _estimate_chance_by_arrival(

@@ -10,7 +10,8 @@ from experimento.reports.formats import render
 from tests.simulated.experimento.judgement.test_summary import judged
 from tests.support.made_run import START, make_run
 from tests.support.seeds import read_seeds
-from tests.support.self_failing import SECOND, SelfFailing, draw_system
+from tests.support.self_failing import SECOND, TROUBLES, SelfFailing, draw_doubtful_system, draw_system
+from tests.support.simulated_commands import BadReading
 
 REQUIRED = ("misses<10%", "false_alarms==0", "detection_p90<5s")
 MONITORS = ("sound", "weak", "random")
@@ -20,19 +21,49 @@ def get_verdicts(summary):
     return [item["verdict"] for item in summary["requirements"]]
 
 
-def check_drawn_system(seed, monitor, folder):
-    system = draw_system(seed, monitor)
-    summary = system.judge(folder, *REQUIRED)
-    misses, false_alarms, detection = get_verdicts(summary)
-    figures = summary["detection"]
+def count_slow(system):
+    return sum(lag is None or lag >= 5 for lag in system.lags)
+
+
+def judge_against_record(system, monitor, folder, *more_requirements):
+    """Return the summary of an experiment, after checking that the system's record contradicts none of `REQUIRED`."""
+    folder.mkdir()
+    summary = system.judge(folder, *REQUIRED, *more_requirements)
+    misses, false_alarms, detection, *_others = get_verdicts(summary)
 
     assert misses != ("met" if system.missed >= 0.1 * len(system.lags) else "not_met")
     assert false_alarms != ("met" if system.false_alarms else "not_met")
-    slow = sum(lag is None or lag >= 5 for lag in system.lags)
-    assert detection != ("met" if slow >= 0.1 * len(system.lags) else "not_met")
-    may_look_copied = system.is_emptied and system.has_earlier_run  # a new line has the text of an old one
+    assert detection != ("met" if count_slow(system) >= 0.1 * len(system.lags) else "not_met")
     if monitor == "random":
-        assert "met" not in (misses, false_alarms, detection)
+        assert "met" not in get_verdicts(summary)
+    return summary
+
+
+def follow_advice(system, summary):
+    """Return the system with each change that its verdicts advise, by the reading that is true of it."""
+    text = " ".join(item["reason"] for item in summary["requirements"] if item["verdict"] == "inconclusive")
+    if 'lasts = "1s"' in text and not system.sets_lasts:
+        system = replace(system, fault_keys='lasts = "1s"')
+    if "--tail 0" in text:
+        system = replace(system, omits_history=True, listed={})
+    if "lleve su hora" in text and (system.emptied_at_restart or system.is_emptied):
+        return replace(system, has_times=True)
+    if 'log = "ARCHIVO"' in text:
+        return replace(system, listed={})
+    return system
+
+
+def check_drawn_system(seed, monitor, folder):
+    system = draw_system(seed, monitor)
+    summary = judge_against_record(system, monitor, folder / "first")
+    may_look_copied = system.is_emptied and system.has_earlier_run  # a new line has the text of an old one
+    if may_look_copied:
+        system.has_times = True  # as its verdicts advise
+        summary = judge_against_record(system, monitor, folder / "second")
+    misses, false_alarms, detection = get_verdicts(summary)
+    figures = summary["detection"]
+    slow = count_slow(system)
+
     if system.buffers:
         assert detection == "inconclusive"
     if monitor == "sound" and (system.has_ids or not system.buffers):
@@ -56,6 +87,31 @@ def test_no_verdict_contradicts_a_drawn_system(seed, monitor, tmp_path):
 @pytest.mark.parametrize("seed", read_seeds("6-199"))
 def test_no_verdict_contradicts_many_drawn_systems(seed, monitor, tmp_path):
     check_drawn_system(seed, monitor, tmp_path)
+
+
+def check_doubtful_system(seed, monitor, trouble, folder):
+    system = draw_doubtful_system(seed, monitor, trouble)
+    for attempt in range(3):
+        summary = judge_against_record(system, monitor, folder / str(attempt), "misses==0")
+        assert get_verdicts(summary)[-1] != ("met" if system.missed else "not_met")
+        advised = follow_advice(system, summary)
+        if summary["verdict"] != "inconclusive" or advised == system:
+            break
+        system = advised
+
+    # Emptying a log leaves a gap, and an alarm long after a fault with its id may be a reminder.
+    if monitor == "sound" and system.has_ids and not system.emptied_at_restart:
+        assert summary["verdict"] == "met"
+        assert attempt == 0 or not system.restarts
+    elif system.has_ids and system.missed >= 0.1 * len(system.lags) and system.misses < 1:
+        assert summary["verdict"] == "not_met"
+
+
+@pytest.mark.parametrize("monitor", MONITORS)
+@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("1-99"))])
+def test_lines_that_may_be_old_or_new_get_no_false_verdict_and_their_advice_decides(seed, trouble, monitor, tmp_path):
+    check_doubtful_system(seed, monitor, trouble, tmp_path)
 
 
 def make_voter(**changes):
@@ -99,6 +155,105 @@ def test_a_verdict_gives_its_reason(system, requirement, verdict, words, tmp_pat
 
     assert result["verdict"] == verdict
     assert words in result["reason"]
+
+
+def make_restarted_voter(**changes):
+    """It logs faults 1 to 40, each with its alarm. After a restart, it logs 1 to 30 with none."""
+    restarts = {"restarts": (0, 40), "numbers_faults": True, "weak_from": 40, "misses": 1}
+    return make_voter(**{"tick": 1.0, "fails": 1, "seconds": 70, "sets_lasts": False} | restarts | changes)
+
+
+def make_listed_voter(**changes):
+    """A command lists its 1,000 old faults, and prints nothing once. It misses half of its 30 or so new ones."""
+    listing = {"old_faults": 1_000, "listed": {"faults": BadReading(at=25)}, "is_one_log": True}
+    return make_voter(**{"seconds": 50, "misses": 0.5, "weak_from": 0} | listing | changes)
+
+
+def make_followed_voter(*history_times, **changes):
+    return make_listed_voter(listed={}, followed={"faults": history_times}, **changes)
+
+
+def test_the_faults_after_a_restart_count_although_their_ids_had_alarms(tmp_path):
+    system = make_restarted_voter()
+
+    summary = system.judge(tmp_path, "misses==0")
+
+    assert (len(system.lags), system.missed) == (70, 30)
+    assert (len(summary["detection"]["repetitions"]), summary["detection"]["misses"]["count"]) == (70, 30)
+    assert summary["verdict"] == "inconclusive"
+
+
+def test_three_lines_within_5_ms_and_one_alarm_are_one_detected_fault(tmp_path):
+    system = make_voter(lines=3, line_gap=0.0025, sets_lasts=False)
+
+    summary = system.judge(tmp_path, "misses==0")
+
+    assert (summary["verdict"], len(summary["detection"]["repetitions"])) == ("met", len(system.lags))
+
+
+@pytest.mark.parametrize(
+    "system",
+    [
+        make_listed_voter(),
+        make_listed_voter(listed={"faults": BadReading(at=25, kept=(0, 0.1))}),  # the pipe broke halfway
+        make_listed_voter(listed={"faults": BadReading(at=-1)}),  # the reading before the run
+        pytest.param(
+            make_listed_voter(listed={"faults": BadReading(at=-1, kept=(0, 0.1))}),
+            marks=pytest.mark.xfail(strict=True, reason="`Log` trusts a first listing that has any line"),
+        ),
+        make_followed_voter(3.0),
+        make_followed_voter(1.0, 2.0, 3.0, 4.0),  # its history stalls
+    ],
+)
+def test_old_faults_that_come_late_or_again_hide_no_misses(system, tmp_path):
+    summary = system.judge(tmp_path, "misses<10%")
+
+    assert system.missed > 0.3 * len(system.lags)
+    assert summary["verdict"] == "inconclusive"
+    assert len(summary["detection"]["repetitions"]) == pytest.approx(len(system.lags), abs=3)
+
+
+@pytest.mark.parametrize(
+    ("system", "advice", "changes", "verdict"),
+    [
+        (make_restarted_voter(), 'lasts = "1s"', {"fault_keys": 'lasts = "1s"'}, "not_met"),
+        (  # only the faults before the restart are missed
+            make_restarted_voter(restarts=(0, 30), weak_from=0, weak_until=30),
+            'lasts = "1s"',
+            {"fault_keys": 'lasts = "1s"'},
+            "not_met",
+        ),
+        (  # each fault is logged again 2 s later
+            make_voter(lines=2, line_gap=2.0, sets_lasts=False),
+            "un «lasts» mayor",
+            {"fault_keys": 'lasts = "3s"'},
+            "met",
+        ),
+        (make_listed_voter(), 'log = "ARCHIVO"', {"listed": {}}, "not_met"),
+        (make_listed_voter(misses=0, is_one_log=False, seconds=100), 'log = "ARCHIVO"', {"listed": {}}, "met"),
+        (  # the same lines come in the same order, as if the log were rebuilt
+            make_restarted_voter(emptied_at_restart=("faults",), fault_keys='lasts = "1s"'),
+            "lleve su hora",
+            {"has_times": True},
+            "not_met",
+        ),
+        (make_followed_voter(3.0), "--tail 0", {"omits_history": True}, "not_met"),
+        (make_followed_voter(3.0), 'log = "ARCHIVO"', {"followed": {}}, "not_met"),
+        (  # the old faults come without their alarms, which another log has
+            make_followed_voter(1.0, 2.0, 3.0, misses=0, is_one_log=False, seconds=100),
+            "--tail 0",
+            {"omits_history": True},
+            "met",
+        ),
+    ],
+)
+def test_each_advised_line_decides(system, advice, changes, verdict, tmp_path_factory):
+    (doubted,) = system.judge(tmp_path_factory.mktemp("doubted"), "misses<10%")["requirements"]
+    (decided,) = replace(system, **changes).judge(tmp_path_factory.mktemp("decided"), "misses<10%")["requirements"]
+
+    assert doubted["verdict"] == "inconclusive"
+    assert advice in doubted["reason"]
+    assert decided["verdict"] == verdict
 
 
 def make_busy_heartbeat(**changes):

@@ -58,11 +58,44 @@ def test_the_faults_of_a_few_components_are_no_reprints(together):
 
 
 @pytest.mark.parametrize("has_ids", [True, False])  # whether the alarms have them too
-def test_an_id_that_is_logged_again_later_is_one_fault(has_ids):
+@pytest.mark.parametrize("changes", [{"joins_recurring": True}, {"lasts": 3 * SECOND}])
+def test_an_id_that_is_logged_again_later_is_one_fault_by_one_reading_or_by_lasts(has_ids, changes):
+    faults = sorted(arrive(10 * number + delay, number) for number in range(1, 21) for delay in (0, 2, 4))
+    alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
+    pairing = pair_lines(faults, alarms, PairingRules(0, 210 * SECOND, 230 * SECOND, has_ids, **changes))
+    assert [fault.answer for fault in pairing.faults] == alarms
+
+
+@pytest.mark.parametrize("has_ids", [True, False])
+def test_an_id_that_is_logged_again_without_an_alarm_is_in_doubt(has_ids):
     faults = sorted(arrive(10 * number + delay, number) for number in range(1, 21) for delay in (0, 2, 4))
     alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
     pairing = pair_lines(faults, alarms, PairingRules(0, 210 * SECOND, 230 * SECOND, has_ids))
+    assert [fault.answer for fault in pairing.faults[::3]] == alarms
+    assert (len(pairing.faults), pairing.count_recurring()) == (60, 40)
+
+
+def pair_two_lives(alarms):
+    """Faults 1 to 20 come a second apart from second 1, and again from second 101."""
+    faults = [arrive(start + number, number) for start in (0, 100) for number in range(1, 21)]
+    return pair_lines(faults, sorted(alarms), PairingRules(0, 130 * SECOND, 150 * SECOND, has_ids=True))
+
+
+def test_the_alarms_after_a_restart_answer_no_fault_from_before_it():
+    alarms = [arrive(100.1 + number, number) for number in range(1, 21)]
+    assert [fault.answer for fault in pair_two_lives(alarms).faults] == [None] * 20 + alarms
+
+
+@pytest.mark.parametrize(
+    ("second", "standing"),
+    [(9, Standing.IGNORED), (60, Standing.DISTANT), (128, Standing.DISTANT)],  # only the first is surely a reminder
+)
+def test_where_ids_are_reused_an_alarm_long_after_its_fault_may_be_false(second, standing):
+    alarms = [arrive(start + number + 0.1, number) for start in (0, 100) for number in range(1, 21)]
+    pairing = pair_two_lives([*alarms, arrive(second, 7)])
     assert [fault.answer for fault in pairing.faults] == alarms
+    others = [alarm.standing for alarm in pairing.alarms if alarm.standing is not Standing.PAIRED]
+    assert others == ([] if standing is Standing.IGNORED else [standing])
 
 
 def test_faults_that_a_gap_hid_leave_no_false_alarm_among_the_close_ones_that_follow():
