@@ -3,8 +3,9 @@
 Nothing here uses the judge. Times are seconds on the simulated clock.
 """
 
+import json
 import random
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum, auto
 from functools import partial
 from math import inf
@@ -35,6 +36,40 @@ class Failure(StrEnum):
     REFUSAL = auto()
     ERROR = auto()
     HANG = auto()
+    ERROR_BODY = auto()  # a 200 with its service's `Mark`
+
+
+class Mark(StrEnum):
+    """How a 200 says that something is wrong."""
+
+    GRAPHQL = auto()
+    JSON_RPC = auto()
+    PARTIAL_GRAPHQL = auto()
+    OK_FALSE = auto()
+    STATUS_ERROR = auto()
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether its protocol says that the request failed."""
+        return self in (Mark.GRAPHQL, Mark.JSON_RPC)
+
+
+class Report(StrEnum):
+    """When a request that is served has the mark, as a true report about something else."""
+
+    NEVER = auto()
+    ON_SPARE = auto()  # it says that the primary is down
+    SOMETIMES = auto()  # every fifth says that its item is sold out
+
+
+_BUSY = {"message": "database is busy"}
+_BODIES = {  # without the mark, and with it
+    Mark.GRAPHQL: ({"data": {"order": 7}, "errors": []}, {"data": None, "errors": [_BUSY]}),
+    Mark.JSON_RPC: ({"jsonrpc": "2.0", "result": 7}, {"jsonrpc": "2.0", "error": {"code": -32000, **_BUSY}}),
+    Mark.PARTIAL_GRAPHQL: ({"data": {"order": 7}}, {"data": {"order": None}, "errors": [_BUSY]}),
+    Mark.OK_FALSE: ({"ok": True, "error": None}, {"ok": False, "error": "no replica"}),
+    Mark.STATUS_ERROR: ({"status": "created", "orders": [{"failed": True}]}, {"status": "error"}),
+}
 
 
 @dataclass(frozen=True)
@@ -55,6 +90,8 @@ class Service:
     restart: float = 0.0  # `undo` also restarts the whole service, which fails for this long
     alarm_delay: float | None = None  # from the death to the monitor's alarm, plus up to a period; None: no monitor
     neighbours_end: tuple[float, ...] = ()  # unrelated servers end this long after the first `inject` starts
+    mark: Mark | None = None  # None: its bodies are not read
+    report: Report = Report.NEVER
 
 
 @dataclass(frozen=True)
@@ -73,6 +110,7 @@ class Experiment:
     forbids_misses: bool = False
     poll: float = 0.2  # of the monitor
     has_added_key: bool = False  # the user has added `confirm_url`, as a verdict advised
+    where: str = ""  # the line of `[request]` that the user has pasted from a verdict
     options: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -98,8 +136,12 @@ class Experiment:
 
     def write_toml(self) -> str:
         lines = ['name = "shop"', "[put]", 'url = "http://127.0.0.1:5000/orders"']
+        if self.service.mark in (Mark.GRAPHQL, Mark.PARTIAL_GRAPHQL):
+            lines += ['method = "POST"', 'body = { query = "mutation { order }" }']
         if self.key is Key.COUNT_BY:
-            lines += ["[request]", 'count_by = "/replica"']
+            lines += ["[request]", 'count_by = "/replica"', self.where]
+        elif self.where:
+            lines += ["[request]", self.where]
         lines += ["[load]", f'rate = "{self.rate:g}/s"', f'arrivals = "{self.arrivals}"']
         lines += ["[[fault]]", f'name = "{FAULT}"', 'inject = "stop primary"', 'undo = "start primary"']
         if self.lasts:
@@ -136,6 +178,19 @@ def draw_experiment(seed: int) -> Experiment:
     )
 
 
+def draw_marked_experiment(seed: int) -> Experiment:
+    """Draw a service whose failures are a 200 with a mark of an error, or whose marks are all true reports."""
+    experiment = draw_experiment(seed)
+    rng = random.Random(f"marks {seed}")
+    mark = list(Mark)[seed % len(Mark)]
+    if mark.is_certain or rng.random() < 0.5:
+        failover = experiment.service.failover or rng.choice([0, round(rng.uniform(2, 12), 2), inf])
+        service = replace(experiment.service, mark=mark, failure=Failure.ERROR_BODY, failover=failover)
+    else:
+        service = replace(experiment.service, mark=mark, report=rng.choice([Report.ON_SPARE, Report.SOMETIMES]))
+    return replace(experiment, service=service)
+
+
 def _draw_service(rng: random.Random) -> Service:
     def sometimes(chance: float, low: float, high: float) -> float:
         return round(rng.uniform(low, high), 2) if rng.random() < chance else 0.0
@@ -151,7 +206,7 @@ def _draw_service(rng: random.Random) -> Service:
         closes_port_first=bool(drain) and rng.random() < 0.35,
         cache=sometimes(0.25, 1, rng.choice([5, 30])),
         failover=rng.choice([0, 0, 0, draw(0.1, 1.5), draw(2, 12), inf]),
-        failure=rng.choice(list(Failure)),
+        failure=rng.choice([Failure.REFUSAL, Failure.ERROR, Failure.HANG]),
         undo_time=sometimes(0.25, 0.5, 5),
         start_up=sometimes(0.3, 0.2, 3),
         restart=sometimes(0.15, 0.3, 4),
@@ -255,6 +310,20 @@ class World:
             return None
         is_on_spare = any(episode.died + self.service.cache <= now < episode.repaired for episode in recent)
         return "spare" if is_on_spare else "primary"
+
+    def write_body(self, replica: str | None) -> bytes | None:
+        """Return the body of the 200 that this replica, or none, answers; None if the service has no such body."""
+        service = self.service
+        if service.mark is None or not (replica or service.failure is Failure.ERROR_BODY):
+            return None
+        is_report = {
+            Report.NEVER: False,
+            Report.ON_SPARE: replica == "spare",
+            Report.SOMETIMES: len(self.requests) % 5 == 0,
+        }[service.report]
+        plain, marked = _BODIES[service.mark]
+        document = marked if is_report or not replica else plain
+        return json.dumps({**document, "replica": replica} if replica else document).encode()
 
     def list_outages(self) -> list[Outage]:
         """Return the outages in time order. Two that overlap are one."""

@@ -36,6 +36,10 @@ from experimento.runs import detection, events, records
 from experimento.runs.records import NoValue, Record, RequestOutcome
 from experimento.runs.run_folder import read_run
 from experimento.supervision import event_log
+from experimento.system.reading import System
+from experimento.system.request.answers import Answer, read_answer
+from experimento.system.request.counted_value import ValueReader
+from experimento.system.request.error_marks import ErrorMarkReader, reads_error_marks
 from experimento.workload.arrivals import Arrivals
 from experimento.workload.load import OpenModel
 from tests.support.drawn_failover import CLIENT_TIMEOUT, COMPONENT_PORT, FAULT, Experiment, Failure, Request, World
@@ -153,9 +157,31 @@ class _Machine:
             raise ConnectionRefusedError(111, "Connection refused")
         return Response(200, {}, b"")
 
-    def send_one_request(self, _system: object) -> tuple[SimpleNamespace]:
-        outcome = RequestOutcome.ACCEPTED if self.world.find_replica() else RequestOutcome.FAILED
-        return (SimpleNamespace(outcome=outcome),)
+    def send_one_request(self, system: System) -> tuple[Record]:
+        now = self.world.clock.now
+        replica = self.world.find_replica()
+        if body := self.world.write_body(replica):
+            return (_BodyReader(system).read_body(body, "0" * 32, now, now),)
+        return (Record(None, now, now, now, RequestOutcome.ACCEPTED if replica else RequestOutcome.FAILED, None),)
+
+
+class _BodyReader:
+    """Judge a 200 with the readers of `LoadClient`."""
+
+    def __init__(self, system: System) -> None:
+        self._request = request = system.tables.request
+        self._values = ValueReader(request.count_by) if request.count_by else None
+        self._marks = ErrorMarkReader(system.tables.put, str) if reads_error_marks(request) else None
+
+    def read_body(self, body: bytes, request_id: str, sent: int, done: int) -> Record:
+        answer = Answer(200, body)
+        outcome, _request_id, why = read_answer(answer, self._request, request_id)
+        record = Record(request_id, sent, sent, done, outcome, answer.code, why)
+        if self._values:
+            record = self._values.add_value(record, answer)
+        if self._marks and outcome is RequestOutcome.ACCEPTED:
+            return self._marks.revise(record, answer)
+        return record
 
 
 @dataclass(frozen=True)
@@ -210,6 +236,7 @@ class _LoadProcess:
         self._requirements = [value for option, value in pairwise(words) if option == "--require"]
         self._world = world
         self._target = target
+        self._body_reader = _BodyReader(target.system)
         self._folder = Path(values["--runs"]) / "run"
         self._pointer = Path(values["--folder-in"])
         self._ended = SimulatedEvent(world.clock)
@@ -285,6 +312,8 @@ class _LoadProcess:
         replica = world.find_replica()
         world.requests.append(Request(world.clock.seconds, is_served=replica is not None))
         done = now + round(_ANSWER_TIME * 1e6 * world.rng.uniform(0.5, 1.5))
+        if body := world.write_body(replica):
+            return self._body_reader.read_body(body, f"{len(world.requests):032x}", now, done)
         counts_values = bool(self._target.system.tables.request.count_by)
         if replica:
             value = replica if counts_values else None

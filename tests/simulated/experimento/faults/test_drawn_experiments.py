@@ -18,14 +18,27 @@ import pytest
 
 from experimento.exits import Exit
 from experimento.stats.verdict import Verdict
-from tests.support.drawn_failover import MONITOR_TIMEOUT, Episode, Experiment, Key, draw_experiment
+from tests.support.drawn_failover import (
+    MONITOR_TIMEOUT,
+    Episode,
+    Experiment,
+    Failure,
+    Key,
+    Report,
+    draw_experiment,
+    draw_marked_experiment,
+)
 from tests.support.seeds import read_seeds
 from tests.support.simulated_experiment import Trial, run_trial
 
 MOST_RERUNS = 3  # each follows the advice of the run before it
 QUICK_SEEDS = range(5)
+QUICK_MARKED_SEEDS = (0, 3)
 ALL_SEEDS = read_seeds("0-299,582,726")
 SEEDS = [seed if seed in QUICK_SEEDS else pytest.param(seed, marks=pytest.mark.extended) for seed in ALL_SEEDS]
+MARKED_SEEDS = [
+    seed if seed in QUICK_MARKED_SEEDS else pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("0-199")
+]
 
 
 # What really happened
@@ -131,13 +144,28 @@ def can_prove_outage_limit(experiment: Experiment) -> bool:
 # What the user does next
 
 
+def choose_where(trial: Trial) -> str:
+    """Return the advised line of `[request]` that is true of the service; "" if there is no such advice."""
+    advice = re.search(r"\[request\] (where = \{.+?\})\. Si informan de otra cosa, (where = \{\})", unwrap(trial))
+    if not advice:
+        return ""
+    refusing, accepting = advice.groups()
+    return refusing if trial.world.service.failure is Failure.ERROR_BODY else accepting
+
+
+def unwrap(trial: Trial) -> str:
+    return " ".join(trial.text.split())
+
+
 def follow_advice(trial: Trial) -> Experiment:
     """Return the experiment with each line and option that its verdict names.
 
     The user knows the component's address, so `confirm_url` gets the right one.
     """
     experiment = trial.experiment
-    text = " ".join(trial.text.split())
+    text = unwrap(trial)
+    if where := choose_where(trial):
+        experiment = replace(experiment, where=where)
     if "confirm_url" in text and not experiment.has_confirm_url:
         experiment = replace(experiment, has_added_key=True)
     if "rompa el componente al instante" in text:  # such as `docker compose kill`
@@ -159,9 +187,9 @@ def follow_advice(trial: Trial) -> Experiment:
     return experiment
 
 
-def run_until_decided(run: Callable[[Experiment], Trial], seed: int) -> list[Trial]:
+def run_until_decided(run: Callable[[Experiment], Trial], experiment: Experiment) -> list[Trial]:
     """Run an experiment, and follow its advice while it is inconclusive."""
-    trials = [run(draw_experiment(seed))]
+    trials = [run(experiment)]
     while trials[-1].fault_run.exit is Exit.INCONCLUSIVE and len(trials) <= MOST_RERUNS:
         trials.append(run(follow_advice(trials[-1])))
     return trials
@@ -189,17 +217,42 @@ def run(tmp_path_factory):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_verdict_contradicts_what_really_happened(run, seed):
-    for trial in run_until_decided(run, seed):
+    for trial in run_until_decided(run, draw_experiment(seed)):
         assert not list_contradictions(trial), describe(trial)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_an_inconclusive_verdict_names_what_decides_it(run, seed):
-    trials = run_until_decided(run, seed)
+    check_advice_decides(run_until_decided(run, draw_experiment(seed)))
 
+
+def check_advice_decides(trials: list[Trial]) -> None:
     for trial, rerun in pairwise(trials):
         assert rerun.experiment != trial.experiment, f"it names no line and no option:\n{describe(trial)}"
     assert trials[-1].fault_run.exit is not Exit.INCONCLUSIVE, "\n\n".join(map(describe, trials))
+
+
+@pytest.mark.parametrize("seed", MARKED_SEEDS)
+def test_a_mark_of_an_error_in_a_200_gets_no_false_verdict_and_its_advice_decides(run, seed):
+    trials = run_until_decided(run, draw_marked_experiment(seed))
+
+    for trial in trials:
+        assert not list_contradictions(trial), describe(trial)
+        is_decided = trial.experiment.where or trial.world.service.mark.is_certain
+        assert not (is_decided and choose_where(trial)), describe(trial)
+    check_advice_decides(trials)
+
+
+@pytest.mark.parametrize("seed", MARKED_SEEDS)
+def test_with_the_advised_line_a_service_is_judged_as_if_its_status_told_the_truth(run, seed):
+    experiment = draw_marked_experiment(seed)
+    service = experiment.service
+    failure = Failure.ERROR if service.failure is Failure.ERROR_BODY else service.failure
+    twin = run(replace(experiment, service=replace(service, mark=None, report=Report.NEVER, failure=failure)))
+
+    trial = run(replace(experiment, where=choose_where(run(experiment))))
+
+    assert trial.fault_run.exit is twin.fault_run.exit, f"{describe(trial)}\n\n{describe(twin)}"
 
 
 @pytest.mark.extended
@@ -211,7 +264,7 @@ def test_a_plainly_sound_system_is_met_at_the_first_try(run):
 @pytest.mark.extended
 @pytest.mark.skipif(len(ALL_SEEDS) < 200, reason="a few seeds have no typical shares")
 def test_each_verdict_is_common_and_most_advice_decides_at_once(run):
-    series = [run_until_decided(run, seed) for seed in ALL_SEEDS]
+    series = [run_until_decided(run, draw_experiment(seed)) for seed in ALL_SEEDS]
     verdicts = Counter(trials[0].fault_run.exit for trials in series)
     reruns = Counter(len(trials) - 1 for trials in series if len(trials) > 1)
     sound = sum(is_plainly_sound(trials[0].experiment) for trials in series)
