@@ -1,6 +1,6 @@
-"""No verdict on 200 drawn systems is better than the system's own record, and no sound system is "not met".
+"""No verdict on 224 drawn systems is better than the system's own record, and no sound system is "not met".
 
-`SEEDS=57` runs one system again, and `SEEDS=200-399` draws others. Each leaves its `output.txt` in the test's folder.
+`SEEDS=57` runs one system again, and `SEEDS=224-447` draws others. Each leaves its `output.txt` in the test's folder.
 """
 
 import re
@@ -15,7 +15,7 @@ from tests.support.drawn_systems import FAMILIES, draw_system, get_family
 from tests.support.seeds import read_seeds
 
 pytestmark = pytest.mark.early
-SEEDS = read_seeds("0-199")
+SEEDS = read_seeds("0-223")
 ERROR_RATE = 0.05  # docs/statistics.md
 VERDICTS = {
     Exit.MET: Exit.MET,

@@ -44,6 +44,9 @@ class Design:
     overload: str = "queue"  # or `refuse`, or `backlog`: it answers at once, and the work queues
 
     witness: str = ""
+    waiting_state: str = "waiting"  # what its URL says of a job that is not done
+    hides_unknown_jobs: bool = True  # it says the same of an id that no job has, as `AsyncResult` does; otherwise 404
+    earlier_jobs: int = 0  # its log has the ids from 1 to this one, and its ids begin at 1 again
     work_time: float = 0.01
     worker_dead_for: float = 0.0  # from the first request
     lost_share: float = 0.0
@@ -99,6 +102,8 @@ class DrawnService:
                 "CREATE TABLE orders (id TEXT PRIMARY KEY, state TEXT);"
                 "CREATE TABLE receipts (number INTEGER PRIMARY KEY, id TEXT UNIQUE)"
             )
+            if self.design.earlier_jobs:
+                self._append("done.log", "\n".join(map(str, range(1, self.design.earlier_jobs + 1))))
             server = await asyncio.start_server(self._accept, "127.0.0.1", 0, backlog=2_048)
             with closing(server):
                 self.port = server.sockets[0].getsockname()[1]
@@ -153,7 +158,8 @@ class DrawnService:
             answer = 200, {"token": key}
         elif path.startswith("/jobs/"):
             entry = self.entries.get(path.removeprefix("/jobs/"))
-            answer = 200, {"state": "done" if entry and entry.effects else "waiting"}
+            state = "done" if entry and entry.effects else self.design.waiting_state
+            answer = (200, {"state": state}) if entry or self.design.hides_unknown_jobs else (404, {})
         elif path != "/jobs":
             answer = 404, {}
         elif self.design.login and self._expiries.get(headers.get("authorization"), 0) < time.time():
@@ -166,6 +172,8 @@ class DrawnService:
     async def _take_job(self, *, is_doomed):
         design = self.design
         job = str(uuid.UUID(int=self._rng.getrandbits(128), version=4))
+        if design.earlier_jobs:
+            job = str(len(self.entries) + 1)
         fault_age = self._read_fault_age()
         entry = self.entries[job] = Entry(time.time(), is_under_fault=fault_age < inf)
         self._free_at = self._free_at or entry.arrived + design.worker_dead_for

@@ -5,6 +5,7 @@ A seed chooses the family, then the family's cases in turn, and chance chooses t
 
 import random
 from dataclasses import dataclass, replace
+from itertools import product
 from math import ceil, inf
 
 from experimento.exits import Exit
@@ -28,6 +29,7 @@ WITNESSES = {
     **{name: f'sql = "{query}"\ndatabase = "sqlite:///jobs.sqlite3"' for name, query in QUERIES.items()},
 }
 KEY = 'confirm_command = "test ! -e broken"\n'  # without it, another test's closing port leaves a miss undecided
+_BRIEF_LOAD = "load --rate 100/s --duration 4s --settle 2s"  # the clock cannot skip while these witnesses are read
 FAULTS = {  # `inject` and `undo`
     "flag": ("touch broken", "rm -f broken"),
     "nothing": ("true", "true"),
@@ -104,6 +106,31 @@ def draw_work(rng, number):
     kinds = ["file", "sql", "sql_primary_key", "url"] + ["command"] * 2 * (design == Design())
     witness = _choose_case(kinds[::-1], number // 6)
     return DrawnSystem(replace(design, witness=witness), _draw_load(rng), right, _format_witness(witness))
+
+
+def draw_pending_states(rng, number):
+    hides_unknown_jobs, has_where, lost_share = _choose_case(
+        list(product([True, False], [False, True], [0.0, 0.3, 1.0])), number
+    )
+    state = rng.choice(["PENDING", "queued", "in_progress", "FAILURE" if lost_share else "pendiente"])
+    design = Design(witness="url", waiting_state=state, hides_unknown_jobs=hides_unknown_jobs, lost_share=lost_share)
+    experiment = _format_witness("url") if has_where else f'{PUT}{ID}[[witness]]\nurl = "URL/jobs/{{id}}"\n'
+    is_plain = lost_share < 1 if has_where else not (hides_unknown_jobs or lost_share)
+    right = Exit.NOT_MET if lost_share else Exit.MET
+    return DrawnSystem(design, _BRIEF_LOAD, right, experiment, is_plain=is_plain)
+
+
+def draw_empty_readings(rng, number):
+    """The witness is a command that prints nothing once, and yet exits with 0."""
+    earlier_jobs, lost_share, empty_run = _choose_case(
+        list(product([1_000, 0], [0.3, 0.0], [1, rng.randint(2, 3), rng.randint(4, 9)])), number
+    )
+    design = Design(witness="command", earlier_jobs=earlier_jobs, lost_share=lost_share)
+    command = f"echo >> readings; test $(wc -l < readings) -eq {empty_run} || cat done.log 2>/dev/null || true"
+    experiment = f'{PUT}{ID}[[witness]]\ncommand = "{command}"\n'
+    right = Exit.NOT_MET if lost_share else Exit.MET
+    is_plain = not (earlier_jobs and lost_share)  # an id that the log had before proves no loss
+    return DrawnSystem(design, _BRIEF_LOAD, right, experiment, is_plain=is_plain)
 
 
 def draw_repeats(rng, number):
@@ -225,7 +252,7 @@ def draw_monitors(rng, number):
     return DrawnSystem(design, command, right, tables + MONITOR, share=0.0)
 
 
-FAMILIES = {  # how each is drawn, and how many of every 200 seeds it takes
+FAMILIES = {  # how each is drawn, and how many of every 224 seeds it takes
     "responses": (draw_responses, 40),
     "work": (draw_work, 36),
     "repeats": (draw_repeats, 24),
@@ -236,6 +263,8 @@ FAMILIES = {  # how each is drawn, and how many of every 200 seeds it takes
     "shown_faults": (draw_shown_faults, 10),
     "unshown_faults": (draw_unshown_faults, 10),
     "monitors": (draw_monitors, 10),
+    "pending_states": (draw_pending_states, 12),
+    "empty_readings": (draw_empty_readings, 12),
 }
 _SLOTS = [(family, number) for family, (_draw, size) in FAMILIES.items() for number in range(size)]
 

@@ -109,6 +109,17 @@ class FileWriter(SeededWriter):
         new.write_bytes(self._read_tail())
         new.replace(self.path)
 
+    def rebuild(self):
+        """Empty the file, and write its lines back in two parts, at once or after a while."""
+        lines = self.path.read_bytes().splitlines(keepends=True) if self.path.exists() else []
+        self.empty()
+        middle = self.draw.randint(0, len(lines))
+        for part in (lines[:middle], lines[middle:]):
+            self.read()
+            self.stall()
+            self._append(b"".join(part).decode())
+        self.read()
+
     def trim_in_place(self):
         tail = self._read_tail()
         self.empty()

@@ -1,5 +1,7 @@
 """What every source promises, against the record of a seeded writer."""
 
+import re
+import tomllib
 from collections import Counter
 from contextlib import closing
 
@@ -10,12 +12,15 @@ from comun.errors import ConfigurationError
 from experimento.account import tally
 from experimento.account.witnesses.lines import CommandWitness, FileWitness
 from experimento.sources.command import EndingCommand, FollowedCommand
+from experimento.sources.effects import Effects, EffectSource
 from experimento.sources.file import LogFile
 from experimento.sources.lines import LinePattern, SlowPattern
 from experimento.sources.polling import Listing, PolledSource
 from experimento.sources.redis import RedisWitness
 from experimento.sources.sql import SqlWitness, list_rows
 from experimento.sources.url import make_url_witness
+from experimento.system.evidence.sources import make_url_reader
+from experimento.system.file.schema import Witness
 from tests.support.seeded_writer import HARMLESS, ROTATIONS, CallbackWriter, FileWriter, TableWriter
 from tests.support.seeds import read_seeds
 from tests.support.stub import Handler, serving
@@ -138,6 +143,84 @@ def test_a_witness_counts_each_new_effect_once(kind, seed, tmp_path, broker_url,
         assert counted.keys() == written.keys()
         # A repeated `done 21` without an ending may be half of `done 210000`.
         assert (written - counted).total() <= getattr(writer, "ends_line_late", 0)
+
+
+class ForgetfulWitness(EffectSource):
+    """Lists the ids that a writer has written, except in one reading."""
+
+    def __init__(self, writer, empty_reading):
+        self.readings = 0
+        self._writer = writer
+        self._empty_reading = empty_reading
+
+    def __call__(self, _ids):
+        self.readings += 1
+        record = [] if self.readings == self._empty_reading else self._writer.record
+        return Effects(Counter(text.removeprefix("done ") for text, _time in record))
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("2-99"))])
+def test_whichever_reading_of_a_witness_is_empty_no_effect_is_invented_or_denied(seed, tmp_path):
+    def check_with(empty_reading):
+        writer = CallbackWriter(tmp_path, seed, bool)
+        witness = ForgetfulWitness(writer, empty_reading)
+        check_witness(writer, witness, steps=20)
+        return witness.readings
+
+    readings = check_with(None)
+
+    assert min(map(check_with, range(1, readings + 1))) >= readings
+
+
+@pytest.mark.parametrize(
+    "seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("3-199"))]
+)
+def test_the_effects_that_return_to_a_rebuilt_file_do_not_count_again(seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(tally, "_LINE_WAIT", 0.01)
+    writer = FileWriter(tmp_path, seed, (*2 * HARMLESS, "rebuild"))
+
+    written, counted = check_witness(writer, FileWitness(writer.path, r"done (\d+)"))
+
+    assert counted.keys() == written.keys()
+
+
+PENDING_BODIES = [  # of a job that is not done, and of one that is
+    ({"state": "PENDING"}, {"state": "SUCCESS"}),
+    ({"status": "queued"}, {"status": "done"}),
+    ({"job": {"estado": "en_proceso"}}, {"job": {"estado": "done"}}),
+    ({"ready": False, "result": None}, {"ready": True, "result": 7}),
+]
+
+
+@pytest.mark.parametrize("knows_any_id", [True, False])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in read_seeds("2-39"))])
+def test_a_pending_state_confirms_no_job_and_its_advised_line_decides(seed, knows_any_id, tmp_path):
+    pending_body, done_body = PENDING_BODIES[seed % len(PENDING_BODIES)]
+    ids = list(map(str, range(1, 21)))
+    done = set()
+
+    class Jobs(Handler):
+        def do_GET(self):
+            name = self.path.rpartition("/")[2]
+            self.answer(200 if knows_any_id or name in ids else 404, done_body if name in done else pending_body)
+
+    def list_confirmed(effects):
+        return {name for name, times in effects.items() if times}
+
+    writer = CallbackWriter(tmp_path, seed, done.add)
+    with serving(handler=Jobs) as web:
+        url = f"{web.url}/{{id}}"
+        witness = make_url_reader(Witness(url=url), tmp_path, None)
+        for _step in range(3):
+            for _action in range(writer.draw.randint(0, 5)):
+                writer.act(bool)
+            effects = witness(ids)
+            assert list_confirmed(effects) == (set() if knows_any_id else done)
+            assert effects.unanswered.keys() == set(ids) - list_confirmed(effects)
+
+        line = re.search(r"where = \{ .+? \}", effects.unanswered[ids[-1]])[0]
+        effects = make_url_reader(Witness(url=url, **tomllib.loads(line)), tmp_path, None)(ids)
+    assert (list_confirmed(effects), effects.unanswered) == (done, {})
 
 
 def test_a_url_confirms_the_ids_that_were_written_and_no_other(tmp_path):
