@@ -155,13 +155,13 @@ class SelfFailing:
             if is_alarmed:
                 yield at + lag, "alarms", f"alarma a {'' if self.has_same_text else number} del motor"
 
-    def _list_writes(self):
+    def _list_writes(self, day="hoy"):
         """Return the time, file and bytes of each write. A buffer cuts lines anywhere."""
         self.lags, self.false_alarms = [], 0
         writes, pending = [], {"faults": b"", "alarms": b""}
         for at, log, text in sorted(self._draw_lines(), key=lambda line: line[0]):
             name = "faults" if self.is_one_log else log
-            line = f"{text} a las {at:.3f}" if self.has_times else text
+            line = f"{text} {day} a las {at:.3f}" if self.has_times else text
             line = f"\x1b[31m{line}\x1b[0m" if self.has_colours else line
             pending[name] += (self.ending + line if self.ends_line_late else line + self.ending).encode(self.encoding)
             size = 4_096 if name in self.buffers else len(pending[name])
@@ -182,7 +182,7 @@ class SelfFailing:
 
         for log in self.followed:
             append(f"{log}.log", b"")
-        for _at, name, data in writes if self.has_earlier_run else ():
+        for _at, name, data in self._list_writes("ayer") if self.has_earlier_run else ():
             append(name, data)
         for name in ("faults.log", "alarms.log"):
             if earlier := b"".join(data for at, other, data in writes if other == name and at < START):
@@ -304,6 +304,8 @@ def _draw_restarts(system, logs, draw):
     system.emptied_at_restart = draw.choice([(), logs])
     if draw.random() < 0.2:
         system.listed = dict.fromkeys(logs)
+    elif not (system.emptied_at_restart or system.numbers_faults) and draw.random() < 0.5:
+        system.buffers = logs
 
 
 def _draw_old_faults(system, draw):

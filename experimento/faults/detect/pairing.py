@@ -49,7 +49,7 @@ class Standing(Enum):
     PAIRED = auto()
     LATE = auto()  # its likely partner is further away than the timeout
     UNSURE = auto()  # its partner may be in a buffer, in a gap, or before the run
-    DISTANT = auto()  # an alarm far from each fault of its id, where ids are reused: it is a reminder, or it is false
+    DISTANT = auto()  # ids are reused, and this alarm may be far from its fault: a reminder, or a false alarm
     IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
 
 
@@ -117,12 +117,10 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     patience = max(_LEAST_PATIENCE, 2 * timeout)
     buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
 
-    reach = inf  # how far from a fault an alarm of its id is surely about it
+    are_ids_reused = is_by_id and len({fault.line.id for fault in faults}) < len(faults)
+    reach = patience if are_ids_reused and not buffered_logs else inf  # within it, an alarm is about its id's fault
     if is_by_id:
         limit = None if buffered_logs else rules.timeout
-        are_ids_reused = len({fault.line.id for fault in faults}) < len(faults)
-        if are_ids_reused and not buffered_logs:
-            reach = patience
         window = limit or (inf if rules.joins_recurring else patience)
         _pair_by_id(faults, alarms, limit or reach, window=window, reach=reach)
         timeout = rules.timeout or patience
@@ -137,6 +135,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         _mark_alone((fault for fault in faults if fault.is_recurring), Standing.IGNORED)
 
     start, end = rules.start, rules.end
+    reminders = _select(alarms, Standing.IGNORED)
     if not buffered_logs:
         start = _trim_ends(faults, alarms, rules, 0 if is_by_id else timeout, reach)
     elif not is_by_id:
@@ -144,6 +143,10 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     for events in buffered_logs:
         _allow_for_buffer(events, alarms if events is faults else faults, rules)
         end = min(end, events[-1].at)
+    if are_ids_reused and buffered_logs:  # no time shows which fault of its id an alarm is about
+        _mark_alone(faults, Standing.UNSURE)
+        for alarm in (*reminders, *_select(alarms, Standing.ALONE)):
+            alarm.standing = Standing.DISTANT
     _allow_for_gaps(faults, alarms, rules, rules.until - rules.start if buffered_logs else timeout, is_by_id=is_by_id)
 
     faults = _select_counted(faults, rules.end)

@@ -44,6 +44,8 @@ def follow_advice(system, summary):
     text = " ".join(item["reason"] for item in summary["requirements"] if item["verdict"] == "inconclusive")
     if 'lasts = "1s"' in text and not system.sets_lasts:
         system = replace(system, fault_keys='lasts = "1s"')
+    if "vacíe el búfer" in text:
+        system = replace(system, buffers=())
     if "--tail 0" in text:
         system = replace(system, omits_history=True, listed={})
     if "lleve su hora" in text and (system.emptied_at_restart or system.is_emptied):
@@ -91,6 +93,7 @@ def test_no_verdict_contradicts_many_drawn_systems(seed, monitor, tmp_path):
 
 def check_doubtful_system(seed, monitor, trouble, folder):
     system = draw_doubtful_system(seed, monitor, trouble)
+    is_tidy_restart = system.restarts and not system.buffers
     for attempt in range(3):
         summary = judge_against_record(system, monitor, folder / str(attempt), "misses==0")
         assert get_verdicts(summary)[-1] != ("met" if system.missed else "not_met")
@@ -99,11 +102,11 @@ def check_doubtful_system(seed, monitor, trouble, folder):
             break
         system = advised
 
-    # Emptying a log leaves a gap, and an alarm long after a fault with its id may be a reminder.
-    if monitor == "sound" and system.has_ids and not system.emptied_at_restart:
+    is_timed_by_id = system.has_ids and not system.buffers
+    if monitor == "sound" and is_timed_by_id and not system.emptied_at_restart:  # emptying a log leaves a gap
         assert summary["verdict"] == "met"
-        assert attempt == 0 or not system.restarts
-    elif system.has_ids and system.missed >= 0.1 * len(system.lags) and system.misses < 1:
+        assert attempt == 0 or not is_tidy_restart
+    elif is_timed_by_id and system.missed >= 0.1 * len(system.lags) and system.misses < 1:
         assert summary["verdict"] == "not_met"
 
 
