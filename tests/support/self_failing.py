@@ -316,7 +316,7 @@ def _draw_old_faults(system, draw):
 def _draw_bad_reading(system, logs, draw):
     _draw_old_faults(system, draw)
     at = draw.choice([-1, 0.01, draw.uniform(1, system.seconds), draw.uniform(1, system.seconds)])
-    kept = (0, 0) if at < 0 else draw.choice([(0, 0), (0, draw.random()), (draw.random(), 1)])
+    kept = draw.choice([(0, 0), (0, draw.random()), (draw.random(), 1)])
     system.listed = dict.fromkeys(logs, BadReading(at, kept))
 
 

@@ -111,7 +111,8 @@ class LoggedEvents:
 
     def list_lines(self, *, by_id: bool) -> SourceLines:
         log = self.observer.log
-        return SourceLines(log.name, self.list_arrivals(by_id=by_id), self.earlier_ids, log.may_print_history)
+        lines = self.list_arrivals(by_id=by_id)
+        return SourceLines(log.name, lines, self.earlier_ids, log.may_print_history, log.is_followed)
 
     def add_earlier(self, text: str) -> None:
         if (name := self._find_id(text)) is not None:

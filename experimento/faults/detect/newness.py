@@ -19,6 +19,7 @@ class SourceLines(NamedTuple):
     lines: Sequence[Arrival]
     earlier_ids: Collection[str] = ()  # of its lines from before the run
     may_print_history: bool = False  # it is a command whose earlier lines may not have come before the run
+    is_followed: bool = False  # that command keeps running, so they may take several readings
 
 
 class LeftOut(NamedTuple):
@@ -54,7 +55,7 @@ def select_new_lines(faults: SourceLines, alarms: SourceLines, start: int, new: 
     # The run begins after a block of history in either source, so that no line is left without its partner.
     history_end = -1
     for source in (faults, alarms):
-        if new != "history" and source.may_print_history and (block := _find_first_block(source.lines)):
+        if new != "history" and source.may_print_history and (block := _find_first_block(source)):
             left_out.setdefault("history", LeftOut(source.name, len(block)))
             history_end = max(history_end, block[-1].at)
     earlier_alarm_ids = {*alarms.earlier_ids, *(line.id for line in alarms.lines if line.at <= history_end)}
@@ -66,13 +67,15 @@ def _drop_returned(lines: Sequence[Arrival]) -> list[Arrival]:
     return [line for line in lines if not line.may_be_old]
 
 
-def _find_first_block(lines: Sequence[Arrival]) -> list[Arrival]:
+def _find_first_block(source: SourceLines) -> list[Arrival]:
     """Return the first lines if several entries came in one reading, with those that followed in blocks.
 
     A long history takes several readings, and may stall. It has ended when an entry comes alone. If none ever does, as
     in a buffered log, a silence ends it.
     """
-    readings = [list(group) for _at, group in groupby(lines, key=lambda line: line.at)]
+    readings = [list(group) for _at, group in groupby(source.lines, key=lambda line: line.at)]
+    if not source.is_followed:  # a listing has all its history at once
+        del readings[1:]
     ends_at_silence = not any(map(_is_one_entry, readings))
     block: list[Arrival] = []
     for reading in readings:

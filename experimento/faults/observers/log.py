@@ -30,8 +30,9 @@ class Log:
     def __init__(self, source: Source, name: str, now: Clock, *, has_rows: bool = False, command: str = "") -> None:
         self.name = mask(name)
         self.last_entry = 0  # when its latest line came; 0 if none has since the run began
-        self.may_print_history = False  # its earlier lines may still come, once the run has begun
-        self._command = command
+        self.is_followed = isinstance(source, FollowedCommand)
+        # A command may be slow to print its earlier lines. If it ends, its pipe may fail in the reading before the run.
+        self.may_print_history = bool(command) and not (self.is_followed and omits_history(command))
         self._backlog = Backlog(self.name, now)
         self.has_rows = has_rows
         self.is_missing = False  # its file does not exist
@@ -52,9 +53,6 @@ class Log:
         except SuiteError as exc:
             self._first_problem = get_text(exc)
         self._has_lines = bool(lines)
-        is_followed = isinstance(self._source, FollowedCommand)
-        # A command that ends has printed all that it had, unless its pipe failed.
-        self.may_print_history = not omits_history(self._command) if is_followed else bool(self._command and not lines)
         return lines
 
     def read(self) -> Reading:

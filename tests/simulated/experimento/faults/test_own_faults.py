@@ -200,10 +200,7 @@ def test_three_lines_within_5_ms_and_one_alarm_are_one_detected_fault(tmp_path):
         make_listed_voter(),
         make_listed_voter(listed={"faults": BadReading(at=25, kept=(0, 0.1))}),  # the pipe broke halfway
         make_listed_voter(listed={"faults": BadReading(at=-1)}),  # the reading before the run
-        pytest.param(
-            make_listed_voter(listed={"faults": BadReading(at=-1, kept=(0, 0.1))}),
-            marks=pytest.mark.xfail(strict=True, reason="`Log` trusts a first listing that has any line"),
-        ),
+        make_listed_voter(listed={"faults": BadReading(at=-1, kept=(0, 0.1))}),
         make_followed_voter(3.0),
         make_followed_voter(1.0, 2.0, 3.0, 4.0),  # its history stalls
     ],
