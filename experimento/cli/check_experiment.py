@@ -141,7 +141,8 @@ def _check_request(system: System, settings: Settings, wait: float) -> Iterator[
     if record.no_value:
         yield None, _explain_uncounted_response(system.tables.request.count_by, record.no_value, body)
     if record.success_if:
-        yield None, f"[request] {record.reason}: {advise_where(record.success_if)}"
+        guess = _("Ese valor es una suposición: ponga el de una respuesta correcta, o [] si esta no tiene esa clave.")
+        yield None, f"[request] {record.reason}: {advise_where(record.success_if)}. {guess}"
     elif system.checks_status_only:
         checks_work = bool(system.tables.app or system.tables.witness)
         yield True, f"[request] {explain_status_only(suggest_where(body), checks_work=checks_work)}"

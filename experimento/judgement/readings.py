@@ -27,6 +27,14 @@ _ADVICE_ON_LINES: Mapping[LineDoubt, str] = {
         "hay ids que vuelven sin alarma propia ({n}). Si son fallos nuevos, como tras un reinicio, escriba "
         'lasts = "1s" en [[fault]]; si es el mismo fallo, un «lasts» mayor que el tiempo entre sus líneas'
     ),
+    "order": N_(
+        "hay alarmas que pueden ser la respuesta lenta a un fallo anterior con su id ({n}). Escriba en [monitor] un "
+        'plazo menor que el tiempo entre dos usos de un id, como timeout = "500ms"'
+    ),
+    "components": N_(
+        "los ids se repiten, y algunas líneas quedan sin pareja ({n}). Si cada línea es un fallo, escriba "
+        'lasts = "1ms" en [[fault]]; si las de un id en un segundo son un solo fallo, lasts = "1s"'
+    ),
     "returned": N_(
         "hay entradas que desaparecieron de «{source}» y volvieron ({n}). Si son antiguas, use una fuente que no se "
         'vacíe, como log = "ARCHIVO"; si son nuevas, haga que cada una lleve su hora'

@@ -132,6 +132,8 @@ class Observations(TypedDict):
 
 LineDoubt = Literal[
     "recurring",  # an id came again without an alarm of its own; the other reading takes it for the same fault
+    "order",  # the alarm of a fault may be the slow answer to an earlier one of its id, as the other reading has it
+    "components",  # few ids kept coming back, and were taken for components; in the other reading they name faults
     # The other reading takes these for new:
     "returned",  # entries came back after their source had dropped them
     "history",  # a command's first entries came together

@@ -178,12 +178,9 @@ class Recorder:
         observations, pairing = self._observe_lines(lines, rules)
         self.patience = pairing.patience
 
-        doubts = dict(lines.left_out)
-        if recurring := pairing.count_recurring():
-            doubts["recurring"] = LeftOut(faults.name, recurring)
+        doubts = lines.left_out | {doubt: LeftOut(faults.name, number) for doubt, number in pairing.doubts.items()}
         for doubt, (source, entries) in doubts.items():
-            other_rules = replace(rules, joins_recurring=doubt == "recurring")
-            other, _pairing = self._observe_lines(select_lines(doubt), other_rules)
+            other, _pairing = self._observe_lines(select_lines(doubt), replace(rules, other_reading=doubt))
             del other["repetitions"][MOST_REPETITIONS:]  # a table that was rebuilt may return all its rows at once
             reading: LineReading = {"doubt": doubt, "source": source, "entries": entries, "observations": other}
             observations.setdefault("other_readings", []).append(reading)

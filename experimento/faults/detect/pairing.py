@@ -6,7 +6,7 @@ false alarm.
 
 from bisect import bisect_left, bisect_right
 from collections import defaultdict, deque
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import partial
@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from experimento.runs.detection import LineDoubt
 from experimento.sources import Gap
 from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 
@@ -87,7 +88,7 @@ class PairingRules:
     fault_gaps: Sequence[Gap] = ()
     alarm_gaps: Sequence[Gap] = ()
     earlier_alarm_ids: Collection[str] = ()  # of the alarms from before the run
-    joins_recurring: bool = False  # a recurring id without an alarm of its own is no new fault
+    other_reading: LineDoubt | None = None  # of ids that come again; by default each is a new fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,10 +103,7 @@ class Pairing:
     patience: int  # how long after a fault an alarm may still be its late answer
     healthy: int  # time in which a false alarm would have been seen
     chance: float  # that a fault which the monitor missed was paired all the same
-
-    def count_recurring(self) -> int:
-        """Count the faults without an alarm that may be the same as another of their id."""
-        return sum((fault.is_recurring or fault.may_be_continued) and not fault.answer for fault in self.faults)
+    doubts: Mapping[LineDoubt, int]  # the other readings of its ids, each with the number of events that it concerns
 
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
@@ -121,8 +119,8 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     reach = patience if are_ids_reused and not buffered_logs else inf  # within it, an alarm is about its id's fault
     if is_by_id:
         limit = None if buffered_logs else rules.timeout
-        window = limit or (inf if rules.joins_recurring else patience)
-        _pair_by_id(faults, alarms, limit or reach, window=window, reach=reach)
+        windows: Mapping[LineDoubt | None, float] = {"recurring": limit or inf, "order": limit or patience}
+        _pair_by_id(faults, alarms, limit or reach, window=windows.get(rules.other_reading), reach=reach)
         timeout = rules.timeout or patience
     elif not buffered_logs:
         _pair_by_arrival(faults, alarms, timeout, Standing.PAIRED)
@@ -131,7 +129,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         if rules.timeout is None and _may_be_merely_slow(faults, alarms, patience, rules.end):
             _mark_alone([*faults, *alarms], Standing.LATE)
 
-    if rules.joins_recurring:
+    if rules.other_reading == "recurring":
         _mark_alone((fault for fault in faults if fault.is_recurring), Standing.IGNORED)
 
     start, end = rules.start, rules.end
@@ -162,13 +160,33 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         alarms = _select_counted(alarms, rules.end)
         waits = [(fault.at, fault.answer.at if fault.answer else fault.last_at + timeout) for fault in faults]
         healthy = end - start - measure_union(waits, start, end)
-    return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance)
+    doubts = _count_doubts(faults, alarms, rules, rules.timeout or patience, is_by_id=is_by_id)
+    return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance, doubts)
+
+
+def _count_doubts(
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], rules: PairingRules, window: int, *, is_by_id: bool
+) -> dict[LineDoubt, int]:
+    """Count the events without a partner that another reading of their ids may explain."""
+    unanswered = [fault for fault in faults if not fault.answer]
+    doubts: dict[LineDoubt, int] = {}
+    doubts["recurring"] = sum(fault.is_recurring or fault.may_be_continued for fault in unanswered)
+    if is_by_id and not doubts["recurring"]:
+        doubts["order"] = sum(
+            not earlier.answer and later.answer is not None and later.answer.after <= earlier.last_at + window
+            for same_id in _group_by_id(faults).values()
+            for earlier, later in pairwise(same_id)
+        )
+    if rules.has_ids and not (is_by_id or rules.lasts) and any(fault.line.id for fault in faults):
+        doubts["components"] = len(unanswered) + len(_select(alarms, Standing.ALONE))
+    return {doubt: number for doubt, number in doubts.items() if number}
 
 
 def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[LogEvent], bool]:
     """Return the faults, and whether they are paired by id. The file's `lasts` decides which lines are one fault."""
     faults = _merge_lines(lines, rules.lasts, burst=0 if rules.lasts else _DEFAULT_LASTS)
-    if not _do_ids_name_faults(faults) or (rules.lasts and not rules.has_ids):
+    are_ids_of_faults = rules.other_reading == "components" or _do_ids_name_faults(faults)
+    if not are_ids_of_faults or (rules.lasts and not rules.has_ids):
         return _merge_lines(lines if rules.has_ids else _drop_ids(lines), rules.lasts), False
     is_buffered = _arrive_in_blocks(faults)
     if is_buffered:
@@ -194,18 +212,12 @@ def _join_neighbours(events: Sequence[LogEvent]) -> list[LogEvent]:
 
 
 def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
-    """Return whether the ids are mostly distinct, keep being new, or count up between restarts.
-
-    A few that keep coming back in any order name components.
-    """
+    """Return whether the ids come twice at most on average, or keep being new. Any others name components."""
     ids = [event.line.id for event in events]
     if not any(ids):
         return False
     first_half, second_half = set(ids[: len(ids) // 2]), set(ids[len(ids) // 2 :])
-    are_distinct = 2 * len(set(ids)) > len(ids)
-    keep_being_new = 2 * len(second_half - first_half) > len(second_half)
-    rises = sum((len(earlier), earlier) < (len(later), later) for earlier, later in pairwise(ids))
-    return are_distinct or keep_being_new or 3 * rises > 2 * len(ids)
+    return 2 * len(set(ids)) >= len(ids) or 2 * len(second_half - first_half) > len(second_half)
 
 
 def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
@@ -262,9 +274,9 @@ def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]
 
 
 def _pair_by_id(
-    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: float, *, window: float, reach: float
+    faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: float, *, window: float | None, reach: float
 ) -> None:
-    """Give each alarm to the oldest unanswered fault of its id within the `window`, or else to the latest.
+    """Give each alarm to the latest fault of its id. With a `window`, it goes to the oldest unanswered one within it.
 
     An id's first alarm may come before its fault by `reach`. A later one may do so only by `_LEAD_BY_ID`: a reminder
     about fault 7 must not answer the fault 7 that follows a restart.
@@ -276,7 +288,13 @@ def _pair_by_id(
             continue
         answered = answered_by_id.get(alarm.line.id)
         begun = list(takewhile(partial(_has_begun, alarm.at + _LEAD_BY_ID), waiting))
-        if begun:
+        if (
+            window is None
+        ):  # a missed fault must not take the next one's alarm, and so pass its miss on to the run's end
+            begun = [fault for fault in begun if not answered or fault.at > answered.at]
+        if begun and window is None:
+            fault = next((fault for fault in reversed(begun) if _has_begun(alarm.at + _LEAD, fault)), begun[0])
+        elif begun and window:
             fault = next((fault for fault in begun if alarm.line.after <= fault.last_at + window), begun[-1])
         elif answered:
             alarm.standing = Standing.IGNORED if alarm.line.after <= answered.last_at + reach else Standing.DISTANT
@@ -440,10 +458,14 @@ def _estimate_chance_by_arrival(
     # If most alarms are slower than the default timeout, the quick ones may be slow answers to earlier faults.
     if rules.timeout is None and len(_select(faults, Standing.LATE)) > len(lags):
         return 1.0
-    # How often would faults at random moments be followed by an alarm as closely as these were?
+    # How often would faults at random moments be followed by an alarm of their id as closely as these were?
     duration = max(1, rules.end - rules.start)
     reach = max(0, *lags) + round(fmean(fault.last_at - fault.at for fault in faults))
-    covered = measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in alarms], rules.start, rules.end)
+    covered_by_id = {
+        name: measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in same_id], rules.start, rules.end)
+        for name, same_id in _group_by_id(alarms).items()
+    }
+    covered = fmean(covered_by_id.get(fault.line.id, 0) for fault in faults)
     if binomial_p_value(len(faults) - len(lags), len(faults), 1 - covered / duration) > _LUCK:
         return 1.0
 

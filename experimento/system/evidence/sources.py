@@ -92,14 +92,15 @@ def make_url_reader(
 def _doubt_state(body: bytes) -> str:
     """Return the two `where` that would decide an answer such as `{"state": "queued"}`; "" for any other."""
     document = parse_json(body, decode_text(body).strip())
-    if is_unfinished_word(document):
+    found = find_unfinished_state(document)
+    if is_unfinished_word(document) or (found and found[2] is None):  # no `where` can require the opposite
         return _(
             "responde «{state}», que suele ser trabajo sin terminar. Si lo es, use una URL que entonces responda 404 o "
             "202, o JSON con «where»; si no, añada a [[witness]] {accepting}",
-            state=clean(document),
+            state=clean(f"{found[0]} = null" if found else document),
             accepting="where = {}",
         )
-    if not (found := find_unfinished_state(document)):
+    if not found:
         return ""
     pointer, state, done = found
     return _(

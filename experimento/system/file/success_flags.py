@@ -25,15 +25,18 @@ _OTHER_SUBJECT = re.compile(
     r"|request|input|echo|^json$|^form$|item|job|task|tarea|\d|^[a-f]{8,}$"
 )
 _DEPTH = 4
-_ERROR = re.compile(r"err|errors?(?:code|message|msg|description|detail|type)s?|(?:codigo|mensaje)error|exception")
+_ERROR = re.compile(
+    r"err(?:ors?)?(?:(?:code|no|message|msg|description|detail|type)s?)?|(?:codigo|mensaje)error|exception"
+)
 _NO_ERROR = ("", "0", "false", "null", "none", "ok")  # as texts under such a name
 _STATE = re.compile(r"(?:task|job|order)?(?:status|state|estado)|result|resultado|outcome|statuscode|code|codigo")
 _FAILED_STATE = re.compile(r"\w*error|err|fail|failed|failure|fallo|fallid[oa]")
 _UNFINISHED_STATE = re.compile(
     r"pending|queued|enqueued|inqueue|waiting|scheduled|deferred|received|started|running|processing|inprogress|retry"
     r"|retrying|revoked|accepted|submitted|unknown|notfound|pendiente|encola|encolad[oa]|enespera|recibid[oa]|procesando"
-    r"|enproceso|encurso"
+    r"|enproceso|encurso|new|nuev[oa]|todo"
 )
+_END = re.compile(r"(?:done|finished|completed|ended|processed)(?:at|on)|result|resultado")  # null until then
 _LONGEST_STATE = 40  # characters; a longer text is none of these words
 
 
@@ -93,14 +96,17 @@ def find_unfinished_state(document: Any, parent: str = "", depth: int = _DEPTH) 
     """Return the pointer and the value of a state that usually means "not done", and what "done" may look like.
 
     `{"order": {"state": "queued"}}` gives `("/order/state", "queued", "done")`. A failure is not done either.
+    For a null `finished_at`, no one value means done, so the last is None.
     """
     if not (isinstance(document, dict) and depth):
         return None
     for key, value in document.items():
-        if _STATE.fullmatch(_fold(key)) and is_unfinished_word(value):
+        if is_unfinished_word(value):
             return join_pointer(parent, key), value, "SUCCESS" if value.isupper() else "done"
         if _PROGRESS.fullmatch(_fold(key)) and value is False:
             return join_pointer(parent, key), value, True
+        if _END.fullmatch(_fold(key)) and value is None:
+            return join_pointer(parent, key), value, None
     if not parent and (mark := find_error_key(document)):
         return join_pointer(parent, mark[0]), document[mark[0]], mark[1]
     inner = (find_unfinished_state(value, join_pointer(parent, key), depth - 1) for key, value in document.items())

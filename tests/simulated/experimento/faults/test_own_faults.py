@@ -186,6 +186,20 @@ def test_the_faults_after_a_restart_count_although_their_ids_had_alarms(tmp_path
     assert summary["verdict"] == "inconclusive"
 
 
+@pytest.mark.parametrize("life", [0.65, 3, 4.5])  # seconds between restarts, which an alarm might well take
+@pytest.mark.parametrize("misses", [0, 0.25])
+def test_frequent_restarts_shift_no_miss_out_of_the_run_and_no_alarm_to_an_earlier_fault(life, misses, tmp_path):
+    restarts = tuple(life * number for number in range(1, round(20 / life)))
+    system = make_voter(tick=0.08, fails=1, lag=0.01, seconds=8, misses=misses, restarts=restarts, sets_lasts=False)
+
+    summary = system.judge(tmp_path, "misses==0")
+
+    assert (summary["verdict"] == "met") is not bool(misses)
+    failures = summary["detection"]["failures"]
+    assert failures["missed"] + failures["unobserved"] == pytest.approx(system.missed, abs=3)
+    assert failures["longest"] < 0.1 * SECOND
+
+
 def test_three_lines_within_5_ms_and_one_alarm_are_one_detected_fault(tmp_path):
     system = make_voter(lines=3, line_gap=0.0025, sets_lasts=False)
 

@@ -58,7 +58,7 @@ def test_the_faults_of_a_few_components_are_no_reprints(together):
 
 
 @pytest.mark.parametrize("has_ids", [True, False])  # whether the alarms have them too
-@pytest.mark.parametrize("changes", [{"joins_recurring": True}, {"lasts": 3 * SECOND}])
+@pytest.mark.parametrize("changes", [{"other_reading": "recurring"}, {"lasts": 3 * SECOND}])
 def test_an_id_that_is_logged_again_later_is_one_fault_by_one_reading_or_by_lasts(has_ids, changes):
     faults = sorted(arrive(10 * number + delay, number) for number in range(1, 21) for delay in (0, 2, 4))
     alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
@@ -72,7 +72,7 @@ def test_an_id_that_is_logged_again_without_an_alarm_is_in_doubt(has_ids):
     alarms = [arrive(10 * number + 0.1, number if has_ids else "") for number in range(1, 21)]
     pairing = pair_lines(faults, alarms, PairingRules(0, 210 * SECOND, 230 * SECOND, has_ids))
     assert [fault.answer for fault in pairing.faults[::3]] == alarms
-    assert (len(pairing.faults), pairing.count_recurring()) == (60, 40)
+    assert (len(pairing.faults), pairing.doubts["recurring"]) == (60, 40)
 
 
 def pair_two_lives(alarms):

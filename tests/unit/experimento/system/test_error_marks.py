@@ -56,6 +56,7 @@ def test_a_protocols_error_is_refused_with_its_message(put, body):
         (PLAIN, {"éxito": True}, {"éxito": False}, '"/éxito" = true'),
         (PLAIN, {"hasErrors": False}, {"hasErrors": True}, '"/hasErrors" = false'),
         (PLAIN, {"error": False}, {"error": "timeout"}, '"/error" = false'),
+        (PLAIN, {"errcode": 0, "errmsg": "ok"}, {"errcode": 40001, "errmsg": "boom"}, '"/errcode" = 0'),
         (PLAIN, {"statusCode": 200}, {"statusCode": 503}, '"/statusCode" = 200'),
         (PLAIN, {}, {"errorMessage": "Task timed out"}, '"/errorMessage" = []'),
         (PLAIN, {"data": 1}, {"data": None, "errors": [BUSY]}, '"/errors" = []'),  # nothing says that it is GraphQL
@@ -152,6 +153,9 @@ def test_no_error_is_suggested_as_the_value_to_require():
         ({"order": {"id": 7, "estado": "en cola"}}, "/order/estado"),
         ({"task_status": "FAILURE"}, "/task_status"),
         ({"ready": False}, "/ready"),
+        ({"phase": "Pending"}, "/phase"),
+        ({"status": "new"}, "/status"),
+        ({"finished_at": None}, "/finished_at"),
         ({"error": "no such job"}, "/error"),
         ({"state": "shipped", "items": [{"state": "pending"}]}, None),
     ],
