@@ -110,7 +110,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     """Pair the lines of both logs, each in order of arrival."""
     faults, is_by_id = _list_faults(fault_lines, rules)
     burst = min(rules.lasts or _DEFAULT_LASTS, _DEFAULT_LASTS) if is_by_id else 0
-    alarms = _merge_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), 0, burst)
+    alarms = _merge_consecutive_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), burst)
     timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
     patience = max(_LEAST_PATIENCE, 2 * timeout)
     buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
@@ -186,6 +186,9 @@ def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[Lo
     """Return the faults, and whether they are paired by id. The file's `lasts` decides which lines are one fault."""
     faults = _merge_lines(lines, rules.lasts, burst=0 if rules.lasts else _DEFAULT_LASTS)
     are_ids_of_faults = rules.other_reading == "components" or _do_ids_name_faults(faults)
+    if not are_ids_of_faults and _do_ids_count_up(faults):
+        are_ids_of_faults = True
+        faults = faults if rules.lasts else _merge_consecutive_lines(lines, _DEFAULT_LASTS)
     if not are_ids_of_faults or (rules.lasts and not rules.has_ids):
         return _merge_lines(lines if rules.has_ids else _drop_ids(lines), rules.lasts), False
     is_buffered = _arrive_in_blocks(faults)
@@ -220,6 +223,12 @@ def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
     return 2 * len(set(ids)) >= len(ids) or 2 * len(second_half - first_half) > len(second_half)
 
 
+def _do_ids_count_up(events: Sequence[LogEvent]) -> bool:
+    """Return whether the ids rise between restarts. Those of components come in any order, so half of them fall."""
+    keys = [(len(event.line.id), event.line.id) for event in events]
+    return 3 * sum(earlier < later for earlier, later in pairwise(keys)) > 2 * len(keys)
+
+
 def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
     return [line._replace(id="") for line in lines]
 
@@ -237,6 +246,12 @@ def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[L
             latest[line.id] = LogEvent(line, line.at)
             events.append(latest[line.id])
     return events
+
+
+def _merge_consecutive_lines(lines: Iterable[Arrival], burst: int) -> list[LogEvent]:
+    """Join an id's lines only if no other id comes between them: a count may come round within a `burst`."""
+    runs = groupby(lines, key=lambda line: line.id)
+    return [event for _id, same_id in runs for event in _merge_lines(same_id, 0, burst)]
 
 
 def _halve_median_gap(faults: Sequence[LogEvent]) -> int:
@@ -276,7 +291,7 @@ def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]
 def _pair_by_id(
     faults: Sequence[LogEvent], alarms: Sequence[LogEvent], timeout: float, *, window: float | None, reach: float
 ) -> None:
-    """Give each alarm to the latest fault of its id. With a `window`, it goes to the oldest unanswered one within it.
+    """Give each alarm to the nearest fault of its id. With a `window`, it goes to the oldest unanswered one within it.
 
     An id's first alarm may come before its fault by `reach`. A later one may do so only by `_LEAD_BY_ID`: a reminder
     about fault 7 must not answer the fault 7 that follows a restart.
@@ -293,7 +308,7 @@ def _pair_by_id(
         ):  # a missed fault must not take the next one's alarm, and so pass its miss on to the run's end
             begun = [fault for fault in begun if not answered or fault.at > answered.at]
         if begun and window is None:
-            fault = next((fault for fault in reversed(begun) if _has_begun(alarm.at + _LEAD, fault)), begun[0])
+            fault = min(begun, key=partial(_measure_distance, alarm.at))
         elif begun and window:
             fault = next((fault for fault in begun if alarm.line.after <= fault.last_at + window), begun[-1])
         elif answered:
@@ -307,6 +322,10 @@ def _pair_by_id(
         waiting.remove(fault)
         answered_by_id[alarm.line.id] = fault
         _link(fault, alarm, Standing.LATE if alarm.line.after > fault.last_at + timeout else Standing.PAIRED)
+
+
+def _measure_distance(time: int, fault: LogEvent) -> int:
+    return abs(fault.at - time)
 
 
 def _has_begun(time: float, fault: LogEvent) -> bool:
