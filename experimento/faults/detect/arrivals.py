@@ -6,8 +6,8 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from comun.secrets import mask
+from experimento.faults.detect.log_events import Arrival
 from experimento.faults.detect.newness import SourceLines
-from experimento.faults.detect.pairing import Arrival
 from experimento.faults.observers import SHOWN, ReportedState
 from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
 from experimento.faults.observers.observer import BLIND, StateObserver

@@ -8,7 +8,7 @@ from collections.abc import Collection, Sequence
 from itertools import groupby
 from typing import NamedTuple
 
-from experimento.faults.detect.pairing import BLOCK_GAP, BLOCK_SILENCE, SECOND, Arrival
+from experimento.faults.detect.log_events import BLOCK_GAP, BLOCK_SILENCE, SECOND, Arrival
 from experimento.runs.detection import LineDoubt
 
 

@@ -13,17 +13,9 @@ from comun.secrets import mask
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents
 from experimento.faults.detect.detection import create_observations
+from experimento.faults.detect.log_events import SECOND, Arrival, LogEvent, Standing
 from experimento.faults.detect.newness import LeftOut, NewLines, select_new_lines
-from experimento.faults.detect.pairing import (
-    SECOND,
-    Arrival,
-    LogEvent,
-    Pairing,
-    PairingRules,
-    Standing,
-    measure_union,
-    pair_lines,
-)
+from experimento.faults.detect.pairing import Pairing, PairingRules, measure_union, pair_lines
 from experimento.faults.load import Load
 from experimento.faults.observers import SHOWN, MonitorView
 from experimento.faults.observers.log import Log, open_log, quote_line

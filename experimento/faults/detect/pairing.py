@@ -5,72 +5,35 @@ false alarm.
 """
 
 from bisect import bisect_left, bisect_right
-from collections import defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from enum import Enum, auto
 from functools import partial
-from itertools import groupby, pairwise, takewhile
+from itertools import pairwise, takewhile
 from math import inf
 from statistics import fmean, median
-from typing import NamedTuple
 
 import numpy as np
 
+from experimento.faults.detect.log_events import (
+    BLOCK_SILENCE,
+    SECOND,
+    Arrival,
+    LogEvent,
+    Standing,
+    arrive_in_blocks,
+    group_by_id,
+    list_alarms,
+    list_faults,
+)
 from experimento.runs.detection import LineDoubt
 from experimento.sources import Gap
 from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 
-SECOND = 1_000_000
-_DEFAULT_LASTS = SECOND  # lines of one id this close to its first are one fault, or one alarm
 _LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long before its fault
 _LEAD_BY_ID = SECOND  # an alarm that names its fault may even be written before it
 _LEAST_PATIENCE = 10 * SECOND  # an alarm after the timeout may still be a late answer
-BLOCK_GAP = 20_000  # the most between two lines of one block
-BLOCK_SILENCE = 250_000  # the least before a block
-_EMPTY_READINGS = 5  # that silence, in readings: a slow query brings several rows at once without any buffer
 _LEAST_PAIRS = 5  # that show how long an alarm takes
 _LUCK = 0.005  # pairs that random alarms would give more often than this prove nothing
-
-
-class Arrival(NamedTuple):
-    """A matching line. It was written no later than `at` and, unless it was buffered, after `after`."""
-
-    after: int
-    at: int
-    id: str = ""
-    is_in_bulk: bool = False  # it was read with a bufferful of text
-    may_be_old: bool = False  # as in `Entry`
-
-
-class Standing(Enum):
-    """What became of a fault or an alarm."""
-
-    ALONE = auto()  # a miss, or a false alarm
-    PAIRED = auto()
-    LATE = auto()  # its likely partner is further away than the timeout
-    UNSURE = auto()  # its partner may be in a buffer, in a gap, or before the run
-    DISTANT = auto()  # ids are reused, and this alarm may be far from its fault: a reminder, or a false alarm
-    IGNORED = auto()  # it belongs to one end of the run, or it repeats an alarm
-
-
-@dataclass(slots=True, eq=False)
-class LogEvent:
-    """A fault or an alarm, of one line or several."""
-
-    line: Arrival  # the first
-    last_at: int
-    lines: int = 1
-    standing: Standing = Standing.ALONE
-    answer: Arrival | None = None  # the alarm of a fault that is PAIRED or LATE
-    may_share_alarm: bool = False  # the alarm of another fault may have answered this one too
-    is_recurring: bool = False  # an earlier fault had its id, so without an alarm it may be that one again
-    may_be_continued: bool = False  # a later fault has its id, and so may have been given its alarm
-    gap: Gap | None = None  # in which its partner may be
-
-    @property
-    def at(self) -> int:
-        return self.line.at
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,12 +71,12 @@ class Pairing:
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
     """Pair the lines of both logs, each in order of arrival."""
-    faults, is_by_id = _list_faults(fault_lines, rules)
-    burst = min(rules.lasts or _DEFAULT_LASTS, _DEFAULT_LASTS) if is_by_id else 0
-    alarms = _merge_consecutive_lines(alarm_lines if rules.has_ids else _drop_ids(alarm_lines), burst)
+    trusts_ids = rules.other_reading == "components"
+    faults, is_by_id = list_faults(fault_lines, rules.lasts, has_ids=rules.has_ids, trusts_ids=trusts_ids)
+    alarms = list_alarms(alarm_lines, rules.lasts, has_ids=rules.has_ids, is_by_id=is_by_id)
     timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
     patience = max(_LEAST_PATIENCE, 2 * timeout)
-    buffered_logs = [events for events in (faults, alarms) if _arrive_in_blocks(events)]
+    buffered_logs = [events for events in (faults, alarms) if arrive_in_blocks(events)]
 
     are_ids_reused = is_by_id and len({fault.line.id for fault in faults}) < len(faults)
     reach = patience if are_ids_reused and not buffered_logs else inf  # within it, an alarm is about its id's fault
@@ -174,7 +137,7 @@ def _count_doubts(
     if is_by_id and not doubts["recurring"]:
         doubts["order"] = sum(
             not earlier.answer and later.answer is not None and later.answer.after <= earlier.last_at + window
-            for same_id in _group_by_id(faults).values()
+            for same_id in group_by_id(faults).values()
             for earlier, later in pairwise(same_id)
         )
     if rules.has_ids and not (is_by_id or rules.lasts) and any(fault.line.id for fault in faults):
@@ -182,110 +145,14 @@ def _count_doubts(
     return {doubt: number for doubt, number in doubts.items() if number}
 
 
-def _list_faults(lines: Sequence[Arrival], rules: PairingRules) -> tuple[list[LogEvent], bool]:
-    """Return the faults, and whether they are paired by id. The file's `lasts` decides which lines are one fault."""
-    faults = _merge_lines(lines, rules.lasts, burst=0 if rules.lasts else _DEFAULT_LASTS)
-    are_ids_of_faults = rules.other_reading == "components" or _do_ids_name_faults(faults)
-    if not are_ids_of_faults and _do_ids_count_up(faults):
-        are_ids_of_faults = True
-        faults = faults if rules.lasts else _merge_consecutive_lines(lines, _DEFAULT_LASTS)
-    if not are_ids_of_faults or (rules.lasts and not rules.has_ids):
-        return _merge_lines(lines if rules.has_ids else _drop_ids(lines), rules.lasts), False
-    is_buffered = _arrive_in_blocks(faults)
-    if is_buffered:
-        faults = _join_neighbours(faults)
-    if is_buffered or not rules.lasts:
-        for same_id in _group_by_id(faults).values():
-            for earlier, later in pairwise(same_id):
-                earlier.may_be_continued = later.is_recurring = True
-    if not rules.has_ids:
-        for fault in faults:
-            fault.line = fault.line._replace(id="")
-    return faults, rules.has_ids
-
-
-def _join_neighbours(events: Sequence[LogEvent]) -> list[LogEvent]:
-    """Join consecutive events of one id. The end of a buffer may have split the lines of a fault."""
-    joined = []
-    for _id, (first, *others) in groupby(events, key=lambda event: event.line.id):
-        first.last_at = max(event.last_at for event in (first, *others))
-        first.lines += sum(event.lines for event in others)
-        joined.append(first)
-    return joined
-
-
-def _do_ids_name_faults(events: Sequence[LogEvent]) -> bool:
-    """Return whether the ids come twice at most on average, or keep being new. Any others name components."""
-    ids = [event.line.id for event in events]
-    if not any(ids):
-        return False
-    first_half, second_half = set(ids[: len(ids) // 2]), set(ids[len(ids) // 2 :])
-    return 2 * len(set(ids)) >= len(ids) or 2 * len(second_half - first_half) > len(second_half)
-
-
-def _do_ids_count_up(events: Sequence[LogEvent]) -> bool:
-    """Return whether the ids rise between restarts. Those of components come in any order, so half of them fall."""
-    keys = [(len(event.line.id), event.line.id) for event in events]
-    return 3 * sum(earlier < later for earlier, later in pairwise(keys)) > 2 * len(keys)
-
-
-def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
-    return [line._replace(id="") for line in lines]
-
-
-def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[LogEvent]:
-    """Join the lines of one id that are closer than `lasts` to the previous one, or than `burst` to the first."""
-    events = []
-    latest: dict[str, LogEvent] = {}
-    for line in lines:
-        event = latest.get(line.id)
-        if event and (line.at - event.last_at < lasts or line.at - event.at < burst):
-            event.last_at = line.at
-            event.lines += 1
-        else:
-            latest[line.id] = LogEvent(line, line.at)
-            events.append(latest[line.id])
-    return events
-
-
-def _merge_consecutive_lines(lines: Iterable[Arrival], burst: int) -> list[LogEvent]:
-    """Join an id's lines only if no other id comes between them: a count may come round within a `burst`."""
-    runs = groupby(lines, key=lambda line: line.id)
-    return [event for _id, same_id in runs for event in _merge_lines(same_id, 0, burst)]
-
-
 def _halve_median_gap(faults: Sequence[LogEvent]) -> int:
     gaps = [later.at - earlier.at for earlier, later in pairwise(faults)]
     return max(_LEAD, round(median(gaps) / 2)) if gaps else _LEAST_PATIENCE
 
 
-def _arrive_in_blocks(events: Sequence[LogEvent]) -> bool:
-    """Return whether over a third came after a silence, and together with another or with a bufferful of text."""
-    groups: list[list[LogEvent]] = []
-    for event in events:
-        if not groups or event.at - groups[-1][-1].at > BLOCK_GAP:
-            groups.append([])
-        groups[-1].append(event)
-    after_silence = groups[:1]
-    for earlier, group in pairwise(groups):
-        line = group[0].line
-        if line.at - earlier[-1].at >= max(BLOCK_SILENCE, _EMPTY_READINGS * (line.at - line.after)):
-            after_silence.append(group)
-    together = sum(len(group) for group in after_silence if len(group) > 1)
-    in_bulk = sum(event.line.is_in_bulk for group in after_silence for event in group)
-    return 3 * in_bulk > len(events) or (together > 2 and 3 * together > len(events))
-
-
 def _link(fault: LogEvent, alarm: LogEvent, standing: Standing) -> None:
     fault.answer = alarm.line
     fault.standing = alarm.standing = standing
-
-
-def _group_by_id(events: Iterable[LogEvent]) -> defaultdict[str, deque[LogEvent]]:
-    groups = defaultdict[str, deque[LogEvent]](deque)
-    for event in events:
-        groups[event.line.id].append(event)
-    return groups
 
 
 def _pair_by_id(
@@ -296,7 +163,7 @@ def _pair_by_id(
     An id's first alarm may come before its fault by `reach`. A later one may do so only by `_LEAD_BY_ID`: a reminder
     about fault 7 must not answer the fault 7 that follows a restart.
     """
-    waiting_by_id = dict(_group_by_id(faults))
+    waiting_by_id = dict(group_by_id(faults))
     answered_by_id: dict[str, LogEvent] = {}
     for alarm in alarms:
         if (waiting := waiting_by_id.get(alarm.line.id)) is None:
@@ -334,7 +201,7 @@ def _has_begun(time: float, fault: LogEvent) -> bool:
 
 def _pair_by_arrival(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], window: int, standing: Standing) -> None:
     """Give each free alarm to the oldest fault that still waits for one. No other order makes more pairs."""
-    waiting_by_id = _group_by_id(_select(faults, Standing.ALONE))
+    waiting_by_id = group_by_id(_select(faults, Standing.ALONE))
     for alarm in _select(alarms, Standing.ALONE):
         waiting = waiting_by_id[alarm.line.id]
         while waiting and waiting[0].last_at + window < alarm.line.after:
@@ -482,7 +349,7 @@ def _estimate_chance_by_arrival(
     reach = max(0, *lags) + round(fmean(fault.last_at - fault.at for fault in faults))
     covered_by_id = {
         name: measure_union([(alarm.at - reach, alarm.at + _LEAD) for alarm in same_id], rules.start, rules.end)
-        for name, same_id in _group_by_id(alarms).items()
+        for name, same_id in group_by_id(alarms).items()
     }
     covered = fmean(covered_by_id.get(fault.line.id, 0) for fault in faults)
     if binomial_p_value(len(faults) - len(lags), len(faults), 1 - covered / duration) > _LUCK:

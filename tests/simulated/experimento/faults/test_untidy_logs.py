@@ -4,8 +4,9 @@ import random
 
 import pytest
 
+from experimento.faults.detect.log_events import SECOND, Arrival, Standing
 from experimento.faults.detect.newness import drop_reprints
-from experimento.faults.detect.pairing import SECOND, Arrival, PairingRules, Standing, pair_lines
+from experimento.faults.detect.pairing import PairingRules, pair_lines
 from experimento.sources import Gap
 from tests.support.self_failing import SelfFailing
 
