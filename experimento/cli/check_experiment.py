@@ -86,7 +86,9 @@ def check_experiment(file: Path, wait: float) -> Exit:
         echo(_("El archivo funciona."))
     if all_passed and faults:
         arguments = shell_join(*faults, "--experiment", str(file))
-        if system.tables.own_faults:
+        if system.tables.own_faults and not system.tables.monitor:
+            echo(_("Para contar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
+        elif system.tables.own_faults:
             echo(_("Para medir la detección:\npython -m experimento faults run {arguments}", arguments=arguments))
         else:
             echo(_("Para inyectar sus fallos:\npython -m experimento faults run {arguments}", arguments=arguments))
@@ -128,7 +130,7 @@ def _check_request(system: System, settings: Settings, wait: float) -> Iterator[
     if has_failed:
         return
     body = response.body
-    if system.tables.request.id is None and not system.tables.put.sends_id:  # a plain request: the response is all
+    if not system.tables.has_request_ids:  # a plain request: the response is all
         yield True, _("[put] {asked}: aceptada", asked=system.asked)
     else:
         yield True, _("[put] {asked}: aceptada, con el id {id}", asked=system.asked, id=record.id)
@@ -204,12 +206,12 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
         except SuiteError as exc:
             yield False, f"[[process]] {exc}"
     yield from _check_confirmations(system)
-    if system.tables.monitor is not None:
+    if system.tables.monitor or system.tables.own_faults:
         yield from _check_monitor(system, settings)
 
 
 def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
-    from experimento.faults.detect import detection, own_faults  # only a file with [monitor] needs them
+    from experimento.faults.detect import detection, own_faults  # few files need them
     from experimento.faults.target import ApplicationTarget
 
     target = ApplicationTarget(settings, system.file, system)
@@ -219,7 +221,7 @@ def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
             yield from own_faults.check_logs(target, target.find_fault(name))
         except SuiteError as exc:
             yield False, f"[[fault]] {name}: {exc}"
-    if not own_names or len(own_names) < len(system.tables.fault):
+    if system.tables.monitor and (not own_names or len(own_names) < len(system.tables.fault)):
         passed, message = detection.check_monitor(target)
         yield passed, f"[monitor] {message}"
 

@@ -35,6 +35,7 @@ _ROWS = (
     (KeyClass.SYSTEM, "app.", "broker transport_options ssl consumer_timeout"),
     (KeyClass.NONE, "app.", "prefix journals ignore_effects errors overlaps lost_work long_tasks brief_tasks treat_as"),
     (KeyClass.TEST, "fault.", "inject undo log command sql database line component confirm_url confirm_command"),
+    (KeyClass.TEST, "fault.", "unserved"),
     (KeyClass.NONE, "fault.", "name recovers"),
     (KeyClass.TARGET, "process.", "pid_file command cwd unit container part stop kill wrapper grace"),
     (KeyClass.SYSTEM, "process.", "start exec"),

@@ -12,6 +12,8 @@ from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.detection import read_detection
 from experimento.judgement.measures import flag_within_limit
+from experimento.judgement.own_masking import describe_own_faults
+from experimento.judgement.wording import capitalise_first
 from experimento.reports.detection import (
     describe_detections,
     describe_logged_fault,
@@ -45,8 +47,8 @@ def describe_procedure(sides: Sequence[Side], fault_name: str, fault_title: str)
         name = _("«{name}»", name=fault_name) + (f" ({fault_title})" if fault_title else "")
         injections = _describe_sides(sides, _describe_injections)
         rows.append((_("Fallo"), f"{name}; {injections}" if fault_name else injections))
-    elif all(judged.run.detection and judged.run.detection.log for judged in runs):
-        rows.append((_("Fallo"), _describe_sides(sides, lambda side: describe_logged_fault(list_detections(side)[-1]))))
+    elif all(judged.run.has_own_faults for judged in runs):
+        rows.append((_("Fallo"), _describe_sides(sides, lambda side: describe_logged_fault(side[-1].summary))))
     if all(map(list_detections, sides)):
         rows.append((_("Monitor"), _describe_sides(sides, name_monitor)))
     return rows
@@ -152,6 +154,8 @@ def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[st
     if detection := read_detection(judged.summary):
         sentences.append(_("El monitor {what}.", what=describe_detections([detection])))
         sentences += list_slow_reports(detection, required)
+    if own_faults := judged.summary.get("own_faults"):
+        sentences.append(f"{capitalise_first(describe_own_faults(own_faults))}.")
     if not judged.is_measured:
         return sentences
     has_answers = bool(judged.summary["reported"])

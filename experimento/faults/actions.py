@@ -60,6 +60,7 @@ class _Experiment:
     period: FaultPeriod | None = None
     is_steady: bool = False  # the last result of the steady-state probe
     failure: str = ""  # the error of the first step that failed
+    watching: threading.Lock = field(default_factory=threading.Lock)  # held while a system's own faults are read
 
     @property
     def has_begun(self) -> bool:
@@ -208,7 +209,8 @@ def load(
             if not experiment.failure:
                 raise
             return int(Exit.INTERRUPTED)  # the step that failed has killed it
-        summary = judge_folder(started.folder, ())
+        with experiment.watching:  # the last lines come after the last request
+            summary = judge_folder(started.folder, ())
     print_report(summary)
     return summary["exit"]
 
@@ -285,17 +287,20 @@ def repeat(
 
 
 def watch(
-    fault: str, plan: Mapping[str, Any], seconds: float, told: str = "", configuration: Configuration = None
+    fault: str, plan: Mapping[str, Any] | None, seconds: float, told: str = "", configuration: Configuration = None
 ) -> dict[str, int]:
     """Read the faults that the system makes itself, for `seconds`. `told` is as in `loading`.
 
+    Without a `plan` there is no monitor, and it reads until the load ends.
     Returns the start and end of that period, under the names that `repeat` uses. Raises SuiteError.
     """
     with _session.run_step(configuration) as experiment:
         target = _find_target(configuration)
         running = _find_load(experiment, told, configuration)
         experiment.fault = _find_fault(target, fault, configuration)
-        return experiment.record(watch_own_faults(target, experiment.fault, RepeatPlan(**plan), running, seconds))
+        with experiment.watching:
+            repeat_plan = None if plan is None else RepeatPlan(**plan)
+            return experiment.record(watch_own_faults(target, experiment.fault, repeat_plan, running, seconds))
 
 
 def before_experiment_control(context: object, **_others: object) -> None:

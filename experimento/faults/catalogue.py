@@ -205,9 +205,9 @@ def make_command_fault(name: str, component: str, lasts: float, recovers: float,
     return Fault(name, title, "command", arguments, lasts, recovers=recovers)
 
 
-def make_own_fault(name: str, component: str, lasts: float) -> Fault:
+def make_own_fault(name: str, component: str, lasts: float, *, is_unserved: bool = False) -> Fault:
     """Return the fault of a `[[fault]]` table without `inject`. Lines closer than `lasts` seconds are one fault."""
-    title = _("lo produce y lo anota el propio sistema")
+    title = _("cada petición sin servir") if is_unserved else _("lo produce y lo anota el propio sistema")
     return Fault(name, title, "own", {"component": component or name}, lasts)
 
 

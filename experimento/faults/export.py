@@ -40,16 +40,18 @@ def _list_steps(plan: ExperimentPlan, undo: dict[str, Any]) -> list[dict[str, An
     fault = plan.fault
     paths = {"out": str(plan.folder), "told": str(plan.pointer)}
     requirements = list(plan.load.unloaded_requirements)
-    if plan.repeat is None and (plan.load.least_requests or fault.action == "command" or fault.outlasts):
+    if fault.is_own:
+        repeat = plan.repeat and asdict(plan.repeat)
+        arguments = {"fault": fault.name, "plan": repeat, "seconds": plan.load.seconds}
+        steps = [_make_activity("action", "repeat", "watch", **arguments, told="" if requirements else paths["told"])]
+    elif plan.repeat is None and (plan.load.least_requests or fault.action == "command" or fault.outlasts):
         steps = [_make_activity("action", "hold", "hold", fault=fault.name, requests=plan.load.least_requests)]
     elif plan.repeat is None:
         inject = _make_activity("action", "inject", "inject", fault=fault.name)
         steps = [{**inject, "pauses": {"after": fault.lasts}}, undo]
     else:
         arguments = {"fault": fault.name, "plan": asdict(plan.repeat), "seconds": plan.load.seconds}
-        if fault.is_own:
-            arguments["told"] = "" if requirements else paths["told"]
-        steps = [_make_activity("action", "repeat", "watch" if fault.is_own else "repeat", **arguments)]
+        steps = [_make_activity("action", "repeat", "repeat", **arguments)]
 
     if requirements:
         opening = _make_activity("action", _("el inicio"), "open_run", requirements=requirements, **paths)

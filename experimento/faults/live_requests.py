@@ -42,6 +42,11 @@ class LiveRequests:
         self._read()
         return len(self._records)
 
+    def list_records(self) -> list[Record]:
+        """Return the requests in order of completion."""
+        self._read()
+        return self._records
+
     def make_run(self, **fault_fields: Any) -> Run:
         """Return the run so far, with these fields of `Run` about its faults."""
         plan: RunPlan = {**self._plan, "planned": len(self), "abandoned": False}

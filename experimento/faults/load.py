@@ -60,6 +60,17 @@ class Load:
     def is_running(self) -> bool:
         return self._process is not None and self._process.poll() is None
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether all its requests have ended, and so has the wait for their work. Raises SuiteError."""
+        self._require_no_error()
+        return not self.is_running and self.has_run and "ended" in records.read_plan(self.folder)
+
+    @property
+    def ended(self) -> int:
+        """When the last request of a load that `has_ended` did, in microseconds since the epoch."""
+        return records.read_plan(self.folder)["ended"]
+
     def start(self, options: Sequence[str], out: Path) -> None:
         """Start the load, which creates its run below `out`. Raises SuiteError."""
         run_options = ["--runs", str(out), "--folder-in", str(self._pointer), "--name", "faults", "--with-fault"]

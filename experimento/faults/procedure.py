@@ -20,7 +20,7 @@ def run_experiment(target: Target, plan: ExperimentPlan) -> ExperimentOutcome:
     repeat = plan.repeat
     target.require_steady_state()
     with ActiveFault(target, plan.fault, is_repeated=bool(repeat)) as fault, run_load(target, plan) as load:
-        if repeat and plan.fault.is_own:  # nothing is injected, and the first requests already cause faults
+        if plan.fault.is_own:  # nothing is injected, and the first requests already cause faults
             period = watch_own_faults(target, plan.fault, repeat, load, plan.load.seconds)
         elif repeat:
             load.warm_up(plan.load.before)

@@ -275,7 +275,12 @@ def list_faults(system: System | None, processes: Iterable[str] = ()) -> dict[st
     process_names = [process.name for process in system.tables.process]
     faults = build_application_faults(process_names, has_redis=system.tables.app is not None and system.broker.is_redis)
     command_faults = [
-        make_own_fault(table.name, table.component, table.lasts if "lasts" in table.model_fields_set else 0)
+        make_own_fault(
+            table.name,
+            table.component,
+            table.lasts if "lasts" in table.model_fields_set else 0,
+            is_unserved=table.unserved,
+        )
         if table.source
         else make_command_fault(table.name, table.component, table.lasts, table.recovers, table.confirm_key)
         for table in system.tables.fault

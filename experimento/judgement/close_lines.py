@@ -54,7 +54,7 @@ class JoinedLines:
 
 def join_close_lines(record: FaultRecord) -> JoinedLines | None:
     """Return each group of lines as one fault; None if `lasts` is set, or if the lines do not come in groups."""
-    if not record.log or record.log.lasts or not record.faults:
+    if not record.log or record.log.lasts or record.log.is_of_requests or not record.faults:
         return None
     if record.pairing is PairingMethod.BY_ID and not any(fault.id for fault in record.faults):
         return None  # without the stored ids, close lines may well be those of different requests

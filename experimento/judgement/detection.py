@@ -42,6 +42,7 @@ _OBSTACLES: Mapping[ObstacleCode, str] = {
     "late_start": N_("un puerto se cerró después de «inject», así que el fallo pudo empezar tarde"),
     "load_ended": N_("la carga terminó antes que las repeticiones"),
     "no_fault": N_("no se vio ningún fallo; lo último que se leyó en su registro: {detail}"),
+    "all_served": N_("no hubo ningún fallo que detectar, porque ninguna petición quedó sin servir"),
     "no_alarm": N_("no se vio ninguna alarma; lo último que se leyó del monitor: {detail}"),
     "unreadable_faults": N_("no se pudo leer el registro de los fallos: {detail}"),
     "other_ids": N_("ninguna alarma lleva el id de un fallo; el último de cada registro: {detail}"),

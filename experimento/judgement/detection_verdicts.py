@@ -122,6 +122,12 @@ def _count_lucky_pairs(requirement: Requirement, record: FaultRecord, successes:
 def _explain_luck(record: FaultRecord) -> str:
     if record.pairing is not PairingMethod.BY_ARRIVAL:
         return _("tantas alarmas son falsas que el monitor pudo acertar por azar")
+    if record.log and record.log.is_of_requests:
+        return _(
+            "el azar podría explicar los aciertos, porque sobran alarmas, o los fallos son pocos o se solapan: "
+            "envíe {mark} en [put] y tómelo con un grupo (?P<id>…) en «down», baje --rate o alargue la ejecución",
+            mark="{id}",
+        )
     return _(
         "el azar podría explicar los aciertos, porque sobran alarmas, o los fallos son pocos o se solapan: "
         "emparéjelos con un grupo (?P<id>…) en «line» y «down», espácielos o alargue la ejecución"
@@ -367,9 +373,9 @@ def _describe_imprecision(number: int, record: FaultRecord, side: Transitions) -
     )
 
 
-def estimate_watch_seconds(needed: int, done: int, log: FaultLog) -> int:
-    """Return the duration in which a system that made `done` faults probably makes the `needed` ones."""
-    return ceil(_WATCH_MARGIN * log.watched / 1e6 * needed / done)
+def estimate_watch_seconds(needed: int, done: int, watched: int) -> int:
+    """Return the duration in which a system that made `done` faults in `watched` probably makes `needed` ones."""
+    return ceil(_WATCH_MARGIN * watched / 1e6 * needed / done)
 
 
 def advise_repetitions(needed: int | None, done: int, log: FaultLog | None) -> str:
@@ -377,7 +383,7 @@ def advise_repetitions(needed: int | None, done: int, log: FaultLog | None) -> s
     if needed is None:
         return _("está tan cerca del límite que más repeticiones no lo decidirían")
     if log:
-        seconds = estimate_watch_seconds(needed, done, log)
+        seconds = estimate_watch_seconds(needed, done, log.watched)
         advice = N_(
             "para decidirlo hacen falta unos {n} fallos, que a este ritmo piden {time}: use --duration {value}s"
         )

@@ -56,6 +56,7 @@ from experimento.judgement.measures import (
 )
 from experimento.judgement.models import Accounting
 from experimento.judgement.models import RequirementResult as Item
+from experimento.judgement.own_masking import judge_own_masking
 from experimento.judgement.requirements import decide_count, make_result
 from experimento.judgement.time_without_service_verdict import judge_time_without_service
 from experimento.judgement.witness_times import assume_earliest_ends, describe_resolution, flag_borderline
@@ -158,6 +159,8 @@ def _judge_requirement(evidence: RunEvidence, requirement: Requirement) -> Item:
             return _judge_sample(evidence, requirement, _judge_service)
         case Metric.REPORTED:
             return _judge_sample(evidence, requirement, _judge_reported)
+        case Metric.MASKED if evidence.run.request_faults:
+            return _judge_sample(evidence, requirement, judge_own_masking)
         case Metric.MASKED:
             signs = list_signs(evidence.run, evidence.measures)
             return _judge_sample(evidence, requirement, partial(_judge_masked, signs=signs))

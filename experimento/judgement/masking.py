@@ -14,6 +14,7 @@ import numpy as np
 from comun.i18n.language import _
 from comun.stats.intervals import Interval, exact
 from experimento.judgement.measures import Measures, flag_unjudged
+from experimento.judgement.own_masking import flag_met_requests
 from experimento.runs.events import EventKind
 from experimento.runs.run_folder import Run
 from experimento.stats.formatting import format_duration
@@ -95,6 +96,9 @@ def list_fault_spans(run: Run) -> list[tuple[int, int]]:
 
 def select_requests(run: Run, measures: Measures, faults: list[InjectionTimes] | None = None) -> Masking:
     """Sort the requests by their relation to the run's faults, or to another reading of them."""
+    if run.request_faults:
+        met = flag_met_requests(run, run.request_faults)
+        return Masking(met, np.zeros_like(met), met)
     faults = faults or list_active_faults(run)
     failed = ~measures.served
     during = np.zeros(len(failed), bool)

@@ -135,6 +135,21 @@ class MaskedShare(Share):
     noticed: NotRequired[int]  # the repetitions of a fault during which some request was not served
 
 
+class OwnFaultCounts(TypedDict):
+    """The faults that a system made itself, beside its requests. The last three are absent if no id ties them."""
+
+    fault: str
+    source: str  # as in `RequestFaults`
+    name: str
+    watched: int  # the length of the load
+    faults: int
+    requests: int
+    unserved: int
+    attributed: NotRequired[int]  # the faults whose request is known
+    met: NotRequired[int]  # the requests that met one
+    reached: NotRequired[int]  # those of them that were not served
+
+
 class ServiceGap(TypedDict):
     """The longest outage that followed one injection."""
 
@@ -383,6 +398,7 @@ class Summary(TypedDict):
     resolution_note: NotRequired[str]  # how precisely the witnesses timed the work
     problems: NotRequired[list[str]]  # parts of the suite that were not running, each with its cure
     masked: NotRequired[MaskedShare]  # absent if no request coincided with a fault
+    own_faults: NotRequired[OwnFaultCounts]
     time_without_service: NotRequired[TimeWithoutService]  # absent unless a request followed an injection
     detection: NotRequired[dict[str, Any]]  # a `detection.Detection`; absent unless a fault was repeated
     fault_signs: NotRequired[list[str]]  # what showed a user's `inject`, if no key confirmed it; empty: nothing did

@@ -37,7 +37,7 @@ def split_by_fault(run: Run, measures: Measures, times: FaultTimes) -> Periods:
 
 def find_periods(run: Run, measures: Measures) -> Periods | None:
     """Return the periods from what the run itself has stored; None if it had no fault with a known end."""
-    if run.detection and not run.detection.has_ends:
+    if run.has_own_faults:
         return None
     if run.fault_times is not None:
         return split_by_fault(run, measures, run.fault_times)

@@ -71,11 +71,16 @@ def judge_both(result: RequirementResult, other: RequirementResult, advice: str)
 
 def list_other_readings(run: Run) -> list[OtherReading]:
     """Return the other readings of a run's responses, and of the lines of its own faults and their alarms."""
+    stored = run.observations.get("other_readings", []) if run.observations else []
+    others = {other["doubt"]: other for other in stored}
+    marked = others.pop("marked", None)  # each of those responses is then a fault too
     readings = []
     if run.has_error_marks:
-        readings.append(OtherReading(fail_marked_requests(run), advise_on_marks(run)))
-    for other in run.observations.get("other_readings", ()) if run.observations else ():
-        advice = _(_ADVICE_ON_LINES[other["doubt"]], source=clean(other["source"]), n=count(other["entries"]))
+        observations = marked["observations"] if marked else run.observations
+        failed = replace(fail_marked_requests(run), observations=observations)
+        readings.append(OtherReading(failed, advise_on_marks(run)))
+    for doubt, other in others.items():
+        advice = _(_ADVICE_ON_LINES[doubt], source=clean(other["source"]), n=count(other["entries"]))
         readings.append(OtherReading(replace(run, observations=other["observations"]), advice))
     return readings
 

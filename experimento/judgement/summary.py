@@ -31,7 +31,7 @@ from experimento.judgement.accounting import (
 )
 from experimento.judgement.added_answers import compare_answers
 from experimento.judgement.circumstances import describe_events, describe_run
-from experimento.judgement.detection import explain_early_end, summarize_detection
+from experimento.judgement.detection import describe_obstacle, explain_early_end, summarize_detection
 from experimento.judgement.downgrades import downgrade_unproven, drop_refutation, withhold_verdict
 from experimento.judgement.downtime import Outages, find_outages, judge_time
 from experimento.judgement.explanation import explain_renewals
@@ -78,6 +78,7 @@ from experimento.judgement.models import (
     Share,
     Summary,
 )
+from experimento.judgement.own_masking import count_own_faults
 from experimento.judgement.readings import judge_both, list_other_readings
 from experimento.judgement.time_without_service import summarize_time_without_service
 from experimento.judgement.timeline import build_timeline, summarize_latencies, summarize_served_latencies
@@ -244,9 +245,11 @@ def _list_missing_evidence(run: Run, accounting: Accounting | None) -> list[str]
 
 
 def _find_early_end(facts: _Facts) -> list[str]:
-    """Return a gap if a repeated fault stopped early, as after 5 of its 20 repetitions."""
+    """Return a gap if a repeated fault stopped early, as after 5 of its 20 repetitions, or the system made none."""
     if facts.run.detection is None:
-        return []
+        obstacle = facts.run.request_faults and facts.run.request_faults["obstacle"]
+        is_explained = any(requirement.of_masking for requirement in facts.requirements)
+        return [describe_obstacle(obstacle)] if obstacle and not is_explained else []
     if any(requirement.of_monitor for requirement in facts.requirements):
         return []  # the result of `misses==0`, for example, already says so
     why = explain_early_end(facts.run.detection)
@@ -421,6 +424,8 @@ def _add_fault_figures(summary: Summary, facts: _Facts) -> None:
         summary["fault_signs"] = list(dict.fromkeys(filter(None, facts.signs)))
     if masked := _summarize_masking(facts):
         summary["masked"] = masked
+    if facts.run.request_faults:
+        summary["own_faults"] = count_own_faults(facts.run, facts.measures, facts.run.request_faults)
     if time_without_service := summarize_time_without_service(facts.run, facts.measures):
         summary["time_without_service"] = time_without_service
     if facts.run.detection and facts.run.observations:  # the fault was repeated
@@ -430,7 +435,7 @@ def _add_fault_figures(summary: Summary, facts: _Facts) -> None:
 
 
 def _summarize_masking(facts: _Facts) -> MaskedShare | None:
-    """Return the share of the requests that were served despite an injected fault; None if none met a fault."""
+    """Return the share of the requests that were served despite a fault; None if none met a fault."""
     run = facts.run
     measures = facts.measures
     is_required = any(requirement.metric is Metric.MASKED for requirement in facts.requirements)
@@ -440,9 +445,9 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
     if not requests.during.any():
         return None
 
-    share = estimate_masked_share(measures.served[requests.counted], facts.declared_outage)
-    masked = cast(MaskedShare, _serialise_share(share))
-    masked["bounded"] = True  # its upper bound holds for a sample of any size
+    estimate = estimate_rate if run.has_own_faults else estimate_masked_share
+    masked = cast(MaskedShare, _serialise_share(estimate(measures.served[requests.counted], facts.declared_outage)))
+    masked["bounded"] |= not run.has_own_faults  # under an injection, the upper bound holds for any sample size
     if is_wholly_unjudged(run, measures, requests.counted):  # no result is known, so 0 % would be no measurement
         mark_share_unmeasured(masked)
     masked["stray"] = int(requests.stray.sum())  # they failed between two faults, or after the last
@@ -454,7 +459,7 @@ def _summarize_masking(facts: _Facts) -> MaskedShare | None:
             masked["unavailable"] = answers.shares
         elif not masked["doubt"]:
             masked["doubt"] = answers.doubt
-    if run.is_repeated:
+    if run.is_repeated and not run.has_own_faults:
         masked["noticed"] = count_noticed_faults(run, measures)
     return masked
 

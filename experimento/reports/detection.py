@@ -14,6 +14,7 @@ from experimento.judgement.detection_verdicts import describe_false_alarms, desc
 from experimento.judgement.explanation import explain_added_answers
 from experimento.judgement.incidents import CALL_CENTER
 from experimento.judgement.models import IncidentEntry, Incidents, Summary, TimeWithoutService
+from experimento.judgement.own_masking import describe_met_counts, describe_own_faults
 from experimento.judgement.wording import (
     UNTIMED_WORK,
     WORK_DONE_AFTER_LOAD,
@@ -36,6 +37,7 @@ _SOURCES = {
     "log": N_("el registro {name}"),
     "command": N_("la salida de «{name}»"),
     "sql": N_("la consulta a {name}"),
+    "unserved": N_("la carga"),
     "url": N_("la dirección {name}"),
     "target": N_("el destino «{name}» del monitor de la suite"),
     "panel": N_("el estado de «{name}» en el panel de la suite (/api/state)"),
@@ -51,8 +53,12 @@ def list_measured_rows(summary: Summary) -> list[tuple[str, str]]:
     """Return what was observed."""
     rows = []
     detection = read_detection(summary)
+    if own_faults := summary.get("own_faults"):
+        rows.append((_("Fallos del propio sistema"), describe_own_faults(own_faults)))
     if masked := summary.get("masked"):
         served = describe_served_counts(masked["good"], masked["total"], masked.get("stray", 0))
+        if own_faults:
+            served = describe_met_counts(masked["good"], masked["total"])
         is_refuted = any(item["subject"] == Metric.MASKED and item.get("refutes") for item in summary["requirements"])
         share = masked["ratio"]
         answers = ""
@@ -301,14 +307,20 @@ def describe_source(kind: str, name: str) -> str:
     return _(_SOURCES.get(kind, "{name}"), name=name)
 
 
-def describe_logged_fault(detection: Detection) -> str:
-    """Say where a system logs its fault, and for how long that was watched; "" for an injected fault."""
-    if not (log := detection.own):
+def describe_logged_fault(summary: Summary) -> str:
+    """Say where a system's own fault shows, and for how long that was watched; "" for an injected fault."""
+    detection = read_detection(summary)
+    if detection and (log := detection.own):
+        name, source, watched = detection.fault, describe_source(log.source, log.name), log.watched
+        if log.is_of_requests:
+            sentence = N_("«{name}», que es cada petición sin servir; observado durante {time}")
+            return _(sentence, name=name, time=format_roughly(watched))
+    elif counts := summary.get("own_faults"):
+        name, source, watched = counts["fault"], describe_source(counts["source"], counts["name"]), counts["watched"]
+    else:
         return ""
     sentence = N_("«{name}», que el propio sistema produce y anota en {source}; observado durante {time}")
-    return _(
-        sentence, name=detection.fault, source=describe_source(log.source, log.name), time=format_roughly(log.watched)
-    )
+    return _(sentence, name=name, source=source, time=format_roughly(watched))
 
 
 def _describe_observer(detection: Detection) -> str:
@@ -422,6 +434,8 @@ def iter_csv_sections(summary: Summary) -> Iterator[tuple[str, str, Mapping[str,
         for number, gap in enumerate(figure["gaps"], 1):
             duration = "inf" if is_measured and gap["duration"] is None else gap["duration"]
             yield "time_without_service", str(number), {**gap, "duration": duration, "unmeasured": unmeasured}
+    if own_faults := summary.get("own_faults"):
+        yield "own_faults", "", {**own_faults, "fault": None, "name": None}
     if detection := summary.get("detection"):
         settings = ("seed", "spread", "period", "timeout", "poll", "planned")
         yield "detection", "", {key: detection[key] for key in settings}

@@ -89,7 +89,7 @@ def _is_evident(item: RequirementResult) -> bool:
 
 def explain_under_fault(item: RequirementResult, summary: Summary) -> str:
     """Return a requirement's reason for `faults run`. That is the load's own reason, except for `masked`."""
-    if item["subject"] == Metric.MASKED:
+    if item["subject"] == Metric.MASKED and "own_faults" not in summary:
         is_decided = item["verdict"] != Verdict.INCONCLUSIVE
         if is_decided and "masked" in summary:
             return _explain_masking(item, summary)
@@ -113,7 +113,7 @@ def _may_dilute_fault(item: RequirementResult, summary: Summary) -> bool:
     masked = summary.get("masked")
     if any(other["subject"] == Metric.MASKED for other in summary["requirements"]):
         return False
-    if masked is None or masked["good"] is None:
+    if masked is None or masked["good"] is None or "own_faults" in summary:
         return False
     return is_undecided and masked["good"] < item["target"] * masked["total"]
 

@@ -201,7 +201,9 @@ def _list_alarms(summary: Summary) -> list[str]:
 
 def _build_detection(summary: Summary) -> Section:
     detection = read_detection(summary)
-    title = _quote(_("Detección del fallo «{name}»", name=detection.fault)) if detection else _("Durante el fallo")
+    title: Text = _("Enmascaramiento") if "own_faults" in summary else _("Durante el fallo")
+    if detection:
+        title = _quote(_("Detección del fallo «{name}»", name=detection.fault))
     rows = [(name, _quote(text)) for name, text in list_detection_rows(summary)]
     return Section(title, [Facts(rows), OnPage(run_page.build_detection_chart(summary)), *build_error_lists(summary)])
 

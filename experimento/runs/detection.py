@@ -38,6 +38,7 @@ ObstacleCode = Literal[
     "gap",  # the alarm or the fault may be among lines that were not read; the detail says why
     # Only for the faults that a system makes itself:
     "no_fault",  # no line matched `line`; the detail is the last one
+    "all_served",  # the faults are the requests that were not served, and there was none
     "no_alarm",  # like "unmatched"
     "unreadable_faults",  # their log could not be read; the detail says why
     "other_ids",  # no alarm had the id of any fault; the detail has one of each
@@ -94,7 +95,7 @@ class FalseAlarm(TypedDict):
 class OwnFaults(TypedDict):
     """How the faults that a system makes itself were read. Each is a repetition whose end is unknown."""
 
-    source: Text  # the key of `[[fault]]` that was read: "log", "command" or "sql"
+    source: Text  # the key of `[[fault]]` that was read: "log", "command", "sql" or "unserved"
     name: Text  # its path or program, without secrets
     watched: Integer  # the time in which faults counted
     lines: Integer  # of those faults; one fault may have several
@@ -138,6 +139,7 @@ LineDoubt = Literal[
     "returned",  # entries came back after their source had dropped them
     "history",  # a command's first entries came together
     "reprinted",  # entries came again together, in the same order
+    "marked",  # with `unserved`, accepted responses had a mark of an error
 ]
 
 
@@ -213,7 +215,7 @@ def read_signs(run: Path) -> list[Sign] | None:
 
 def write_observations(run: Path, observations: Observations) -> None:
     """Write the observations to a run folder. Raises OSError."""
-    records.write_document(run / DETECTION, stored_messages.encode(_mask_details(_mask_monitor(observations))))
+    records.write_document(run / DETECTION, stored_messages.encode(mask_details(_mask_monitor(observations))))
 
 
 def read_observations(run: Path) -> Observations | None:
@@ -228,11 +230,11 @@ def _mask_monitor(observations: Observations) -> Observations:
     return {**observations, "monitor": mask_address(observations["monitor"])}
 
 
-def _mask_details(value: Any) -> Any:
+def mask_details(value: Any) -> Any:
     """Mask the requests' values in each obstacle. It quotes an answer or a line, such as that of an access log."""
     if isinstance(value, dict):
-        return {key: mask_echoes(item) if key == "detail" else _mask_details(item) for key, item in value.items()}
-    return list(map(_mask_details, value)) if isinstance(value, list) else value
+        return {key: mask_echoes(item) if key == "detail" else mask_details(item) for key, item in value.items()}
+    return list(map(mask_details, value)) if isinstance(value, list) else value
 
 
 INCIDENTS = "incidents.json"

@@ -129,6 +129,11 @@ class FaultLog:
     is_buffered: bool
     chance: float
 
+    @property
+    def is_of_requests(self) -> bool:
+        """Whether the faults are the requests that were not served, and so no lines."""
+        return self.source == "unserved"
+
 
 @dataclass(frozen=True, slots=True)
 class FaultRecord:

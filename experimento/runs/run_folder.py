@@ -20,6 +20,7 @@ from experimento.runs.file_entries import mask_stored_request
 from experimento.runs.latency import HOPS
 from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
+from experimento.runs.request_faults import RequestFaults, read_request_faults
 from experimento.runs.trails import EndBounds, Trail
 
 RECONCILIATION = records.RECONCILIATION
@@ -45,6 +46,7 @@ class Run:
     fault_times: FaultTimes | None = None  # None: the events give the times of a single fault, if there was one
     ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
     signs: Sequence[Sign] | None = None  # None: none were looked for
+    request_faults: RequestFaults | None = None  # None: a system's own faults were not counted by request
     detection: FaultRecord | None = field(init=False, repr=False, compare=False)  # the `observations`, typed
 
     def __post_init__(self) -> None:
@@ -59,6 +61,11 @@ class Run:
     def is_repeated(self) -> bool:
         """Whether a monitor timed its fault, or it was injected several times for another reason."""
         return self.detection is not None or len(self.injections) > 1
+
+    @property
+    def has_own_faults(self) -> bool:
+        """Whether the system made the faults itself, so that the run has no period before or after them."""
+        return self.request_faults is not None or bool(self.detection and self.detection.log)
 
     @property
     def hops(self) -> tuple[str, ...]:
@@ -143,7 +150,10 @@ def read_run(path: Path) -> Run:
     fault_times = records.read_model(folder / records.FAULT_TIMES, FaultTimes)
     ends = trails.read_end_bounds(folder) if run_trails and plan.get("timed_by_witness") else {}
     signs = detection.read_signs(folder)
-    return Run(folder.name, requests, run_trails, reconciliation, plan, *observed, injections, fault_times, ends, signs)
+    return Run(
+        folder.name, requests, run_trails, reconciliation, plan, *observed, injections, fault_times, ends, signs,
+        request_faults=read_request_faults(folder),
+    )  # fmt: skip
 
 
 def _remove_clock_steps(run_trails: Mapping[str, Trail], requests: Sequence[Record], step: int) -> dict[str, Trail]:

@@ -23,6 +23,7 @@ from experimento.faults.detect.detection import choose_timing
 from experimento.faults.plan import FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
 from experimento.judgement.masking import BEYOND_LIMIT, NOTHING
+from experimento.judgement.own_masking import NEEDS_ID_GROUP, NEEDS_SENT_ID
 from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
@@ -31,7 +32,7 @@ from experimento.runs.models import FileEntry
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric
 from experimento.stats.requirements import Requirement
-from experimento.system.file.schema import NEEDS_REQUESTS
+from experimento.system.file.schema import MARK, NEEDS_REQUESTS, Experiment
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
@@ -39,6 +40,7 @@ from experimento.workload.run import count_requests_to_prove
 # Seconds of a closed load that is given by its duration, or computed.
 SHORTEST = 10
 LONGEST = 3_600
+_DEFAULT_WATCH = 60.0  # seconds for which a system's own faults are read
 _SPARE = 2  # failures that a computed duration allows for
 _ANSWER = 0.01  # minimum seconds between a user's requests, for estimates
 _ACTIONS = 30.0  # seconds of a repetition that its commands may take, for the upper bound of the load
@@ -140,8 +142,8 @@ def plan_load(
     if not repeat:
         counted = _estimate_counted(planned, seconds, [*windows, *_list_excused_windows(faults, load)])
         _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
-    if masked:
-        _warn_about_masking(faults, repeat, get_rate(model), count_requests_to_prove(masked, model, values["outage"]))
+    if masked and (injected := [fault for fault in faults if not fault.is_own]):
+        _warn_about_masking(injected, repeat, get_rate(model), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
 
 
@@ -151,19 +153,36 @@ def _plan_detection(
     """Return how the monitor is watched; None for a single injection. Raises UsageError for what cannot be judged."""
     own_faults = [fault for fault in faults if fault.is_own]
     for requirement in required:
-        needs_end = requirement.of_masking or requirement.of_outage or requirement.metric is Metric.RECOVERY_DETECTION
-        if own_faults and needs_end:
-            message = N_(
-                "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice."
-            )
-            raise click.UsageError(_(message, requirement=requirement.text, name=own_faults[0].name))
         if system and not system.has_load and not requirement.of_monitor:
             raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
-    if not (system and own_faults):
+        for fault in own_faults:
+            if system and (why := _explain_unjudgeable(requirement, system.tables, fault.name)):
+                raise click.UsageError(why)
+    if not (system and own_faults and system.tables.monitor):
         return plan_repeat(ctx, required, system)
     has_injections = any(not fault.is_own and fault.name != NOTHING for fault in faults)
     repeat = plan_repeat(ctx, required, system) if has_injections else None
     return repeat or plan_watch(ctx, required, system.tables.monitor)
+
+
+def _explain_unjudgeable(requirement: Requirement, tables: Experiment, name: str) -> str:
+    """Return why a requirement cannot be judged for a fault that the system makes itself; "" if it can."""
+    table = tables.find_fault(name)
+    values = {"requirement": requirement.text, "name": name}
+    if requirement.of_outage or requirement.metric is Metric.RECOVERY_DETECTION:
+        return _(
+            "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice.", **values
+        )
+    if not requirement.of_masking:
+        return ""
+    if table.unserved:
+        return _("{requirement} no va con «{name}»: con «unserved», todo fallo llega a un cliente.", **values)
+    advice = [] if table.has_ids else [_(NEEDS_ID_GROUP)]
+    advice += [] if tables.has_request_ids else [_(NEEDS_SENT_ID, mark=MARK)]
+    if not advice:
+        return ""
+    message = N_("{requirement} necesita saber qué petición sufrió cada fallo «{name}»: {advice}.")
+    return _(message, **values, advice="; ".join(advice))
 
 
 def _plan_without_load(
@@ -173,7 +192,7 @@ def _plan_without_load(
     for option in load_options.select_typed_options(ctx, _OF_REQUESTS):
         raise click.UsageError(_(NEEDS_REQUESTS, requirement=f"--{option}"))
     load = FaultLoad(
-        seconds=_choose_watch_seconds(ctx, faults) or ctx.params["duration"] or 0.0,
+        seconds=ctx.params["duration"] or (_DEFAULT_WATCH if any(fault.is_own for fault in faults) else 0.0),
         repeat=repeat,
         unloaded_requirements=tuple(requirement.text for requirement in required),
     )
@@ -181,12 +200,12 @@ def _plan_without_load(
 
 
 def _choose_watch_seconds(ctx: click.Context, faults: Sequence[Fault]) -> float | None:
-    """Return for how long a system's own faults are read; None if all are injected. Raises UsageError."""
+    """Return for how long a system's own faults are read; None if all are injected, or the load sets its own length."""
     if not any(fault.is_own for fault in faults):
         return None
     if seconds := ctx.params["duration"]:
-        return float(seconds)
-    raise click.UsageError(_("Diga cuánto tiempo se leen los fallos del sistema: --duration 2m, o duration en [load]."))
+        return None if ctx.params["shape"] or ctx.params["replay"] else float(seconds)
+    return None if any(ctx.params[name] for name in ("requests", "shape", "replay")) else _DEFAULT_WATCH
 
 
 def _list_monitor_entries(described: System | None) -> tuple[FileEntry, ...]:

@@ -1,6 +1,6 @@
-"""Record when each matching line of a log arrives, for faults that a system makes itself."""
+"""Record when each fault that a system makes itself, and each alarm, arrives: as a line, a state or a response."""
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from comun.i18n.figures import count
 from comun.i18n.language import _
@@ -11,6 +11,7 @@ from experimento.faults.detect.newness import SourceLines
 from experimento.faults.observers import SHOWN, ReportedState
 from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
 from experimento.faults.observers.observer import BLIND, StateObserver
+from experimento.runs.records import Record, RequestOutcome
 from experimento.sources import Clock, Entry, Flood, Gap, add_gaps
 from experimento.sources.lines import LinePattern
 
@@ -167,3 +168,42 @@ class ReportedEvents:
 
     def list_lines(self, *, by_id: bool) -> SourceLines:
         return SourceLines(self.observer.name, self.list_arrivals(by_id=by_id))
+
+
+class UnservedRequests:
+    """The requests whose response, or lack of one, shows that they were not served. It is its own observer."""
+
+    name = "[put]"
+    problem = last_text = ""
+
+    def __init__(self, list_requests: Callable[[], Sequence[Record]], now: Clock, *, has_ids: bool) -> None:
+        self.observer = self
+        self.has_ids = has_ids
+        self.since = self.until = now()  # the monitor is read from `since` on
+        self.gaps: list[Gap] = []  # each has a request that is no fault, and yet may have raised an alarm
+        self.marked = 0  # accepted responses with a mark of an error
+        self._list_requests = list_requests
+        self._now = now
+
+    def poll(self) -> None:
+        """The records have their own times, so they are read only when they are needed."""
+        self.until = self._now()
+
+    def list_lines(self, *, by_id: bool, has_marked: bool = False) -> SourceLines:
+        """Return each request as a line that arrives with its response. With `has_marked`, a mark is a failure too."""
+        lines = []
+        self.gaps = []
+        self.marked = 0
+        for request in self._list_requests():
+            if request.outcome is RequestOutcome.ACCEPTED and not request.success_if:
+                continue
+            self.marked += bool(request.success_if)
+            sent = request.sent or request.intended
+            done = request.done or sent
+            if request.client_limit:
+                self.gaps.append(Gap(sent, done, _("una petición terminó por un límite del cliente")))
+            elif sent < self.since:
+                self.gaps.append(Gap(sent, done, _("la carga empezó antes que la lectura")))
+            elif has_marked or not request.success_if:
+                lines.append(Arrival(sent, done, canonical(request.id or "") if by_id else ""))
+        return SourceLines(self.name, lines)

@@ -63,13 +63,13 @@ def list_faults(
 
     `has_ids` says that the alarms have ids too. With `trusts_ids`, they name faults however often they come back.
     """
-    faults = _merge_lines(lines, lasts, burst=0 if lasts else _DEFAULT_LASTS)
+    faults = merge_lines(lines, lasts, burst=0 if lasts else _DEFAULT_LASTS)
     are_ids_of_faults = trusts_ids or _do_ids_name_faults(faults)
     if not are_ids_of_faults and _do_ids_count_up(faults):
         are_ids_of_faults = True
         faults = faults if lasts else _merge_consecutive_lines(lines, _DEFAULT_LASTS)
     if not are_ids_of_faults or (lasts and not has_ids):
-        return _merge_lines(lines if has_ids else _drop_ids(lines), lasts), False
+        return merge_lines(lines if has_ids else _drop_ids(lines), lasts), False
     is_buffered = arrive_in_blocks(faults)
     if is_buffered:
         faults = _join_neighbours(faults)
@@ -81,6 +81,19 @@ def list_faults(
         for fault in faults:
             fault.line = fault.line._replace(id="")
     return faults, has_ids
+
+
+def list_request_faults(requests: Sequence[Arrival], *, has_ids: bool) -> tuple[list[LogEvent], bool]:
+    """Return one fault for each request, and whether they are paired by id. It lasts from its sending to its response.
+
+    The id of a request that got no response is unknown, if only the response has it.
+    """
+    is_by_id = has_ids and all(request.id for request in requests)
+    faults = [
+        LogEvent(Arrival(request.after, request.after, request.id if is_by_id else ""), request.at)
+        for request in sorted(requests)
+    ]
+    return faults, is_by_id
 
 
 def list_alarms(lines: Sequence[Arrival], lasts: int, *, has_ids: bool, is_by_id: bool) -> list[LogEvent]:
@@ -118,7 +131,7 @@ def _drop_ids(lines: Iterable[Arrival]) -> list[Arrival]:
     return [line._replace(id="") for line in lines]
 
 
-def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[LogEvent]:
+def merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[LogEvent]:
     """Join the lines of one id that are closer than `lasts` to the previous one, or than `burst` to the first."""
     events = []
     latest: dict[str, LogEvent] = {}
@@ -136,7 +149,7 @@ def _merge_lines(lines: Iterable[Arrival], lasts: int, burst: int = 0) -> list[L
 def _merge_consecutive_lines(lines: Iterable[Arrival], burst: int) -> list[LogEvent]:
     """Join an id's lines only if no other id comes between them: a count may come round within a `burst`."""
     runs = groupby(lines, key=lambda line: line.id)
-    return [event for _id, same_id in runs for event in _merge_lines(same_id, 0, burst)]
+    return [event for _id, same_id in runs for event in merge_lines(same_id, 0, burst)]
 
 
 def arrive_in_blocks(events: Sequence[LogEvent]) -> bool:

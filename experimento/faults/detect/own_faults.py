@@ -6,16 +6,23 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
-from functools import partial
+from pathlib import Path
 
 from comun.i18n.language import _
 from comun.secrets import mask
 from experimento.faults.catalogue import Fault
-from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents
+from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents, UnservedRequests
 from experimento.faults.detect.detection import create_observations
 from experimento.faults.detect.log_events import SECOND, Arrival, LogEvent, Standing
 from experimento.faults.detect.newness import LeftOut, NewLines, select_new_lines
 from experimento.faults.detect.pairing import Pairing, PairingRules, measure_union, pair_lines
+from experimento.faults.detect.request_faults import (
+    LONGEST_LAG,
+    FaultCounter,
+    match_fault_lines,
+    open_fault_lines,
+    watch_request_faults,
+)
 from experimento.faults.load import Load
 from experimento.faults.observers import SHOWN, MonitorView
 from experimento.faults.observers.log import Log, open_log, quote_line
@@ -24,7 +31,8 @@ from experimento.faults.plan import FaultPeriod, RepeatPlan
 from experimento.faults.target import Target, require_application
 from experimento.limits import MOST_REPETITIONS
 from experimento.runs import detection
-from experimento.runs.detection import FalseAlarm, LineReading, Observations, Obstacle, Repetition, Sighting
+from experimento.runs.detection import FalseAlarm, LineDoubt, LineReading, Observations, Obstacle, Repetition, Sighting
+from experimento.runs.records import Record
 from experimento.sources import Clock
 from experimento.sources.lines import LinePattern
 from experimento.system.file.fault_tables import CommandFault, Monitor
@@ -32,7 +40,7 @@ from experimento.workload.load import MonotonicClock
 
 _IDLE_FACTOR = 20  # storing the observations delays the readings, so a pause this many times as long follows
 _USUAL_LAG = SECOND // 4  # by which the readings are usually behind the clock, at most
-_LONGEST_LAG = 5 * SECOND  # for which the end of a run waits for a source that is behind
+_INTERRUPTED: Obstacle = {"code": "interrupted", "detail": ""}  # marks observations until the final ones replace them
 _SOURCE_KEYS = {"log", "command", "sql", "database"}
 
 
@@ -43,11 +51,11 @@ class SystemLogs:
     table: CommandFault
     monitor: Monitor
     monitor_source: Log | MonitorView
-    faults: LoggedEvents
+    faults: LoggedEvents | UnservedRequests
     alarms: LoggedEvents | ReportedEvents
 
     @property
-    def observers(self) -> list[LogObserver | StateObserver]:
+    def observers(self) -> list[LogObserver | StateObserver | UnservedRequests]:
         return list(dict.fromkeys((self.faults.observer, self.alarms.observer)))
 
     @property
@@ -60,28 +68,36 @@ class SystemLogs:
 
 
 @contextmanager
-def open_logs(target: Target, fault: Fault, now: Clock) -> Iterator[SystemLogs]:
+def open_logs(
+    target: Target, fault: Fault, now: Clock, list_requests: Callable[[], Sequence[Record]] = list
+) -> Iterator[SystemLogs]:
     """Start reading a fault's log and the monitor, past what they have from before the run. Raises SuiteError."""
     system = require_application(target).system
-    table = next(table for table in system.tables.fault if table.name == fault.name)
+    table = system.tables.find_fault(fault.name)
     monitor = target.resolve_monitor(fault)
     with ExitStack() as stack:
 
         def observe(source: CommandFault | Monitor) -> LogObserver:
             return LogObserver(stack.enter_context(closing(open_log(source, system.folder, now, monitor.poll))), now)
 
-        faults = LoggedEvents(observe(table), _compile(f"[[fault]] {table.name}, line", table.line))
+        faults: LoggedEvents | UnservedRequests
+        if table.unserved:
+            faults = UnservedRequests(list_requests, now, has_ids=system.tables.has_request_ids)
+        else:
+            faults = match_fault_lines(observe(table), table)
         if monitor.url or monitor.target:
             view = stack.enter_context(closing(target.open_monitor(fault, now)))
             logs = SystemLogs(table, monitor, view, faults, ReportedEvents(StateObserver(view, now)))
         else:  # a command must not be started twice
             is_shared = table.model_dump(include=_SOURCE_KEYS) == monitor.model_dump(include=_SOURCE_KEYS)
-            observer = faults.observer if is_shared else observe(monitor)
+            observer = faults.observer if is_shared and isinstance(faults, LoggedEvents) else observe(monitor)
             patterns = _compile("[monitor] down", monitor.down), _compile("[monitor] up", monitor.up)
             logs = SystemLogs(table, monitor, observer.log, faults, LoggedEvents(observer, *patterns))
         for log_observer in logs.observers:
             if isinstance(log_observer, LogObserver):
                 log_observer.read_earlier()
+        if isinstance(faults, UnservedRequests):
+            faults.since = now()
         yield logs
 
 
@@ -89,44 +105,76 @@ def _compile(key: str, pattern: str) -> LinePattern | None:
     return LinePattern(key, pattern) if pattern else None
 
 
-def watch_own_faults(target: Target, fault: Fault, repeat: RepeatPlan, load: Load, seconds: float) -> FaultPeriod:
+def watch_own_faults(
+    target: Target, fault: Fault, repeat: RepeatPlan | None, load: Load, seconds: float
+) -> FaultPeriod:
     """Follow both logs until `seconds` after the run has begun, and then stop its load.
 
-    Returns the period that counts. Raises SuiteError.
+    Without `repeat` there is no monitor, and the load ends by itself. Returns the period that counts.
+    Raises SuiteError.
     """
+    if repeat is None:
+        return watch_request_faults(target, fault, load)
     now = MonotonicClock().now
-    with open_logs(target, fault, now) as logs, ThreadPoolExecutor(1) as pool:
+    with open_logs(target, fault, now, lambda: load.requests.list_records()) as logs, ThreadPoolExecutor(1) as pool:  # noqa: PLW0108 the load has not started yet
         recorder = Recorder(logs, fault, repeat)
         start = now()
         run = pool.submit(load.wait_for_start)  # the first requests of a load already cause faults
         recorder.follow(run.done)
-        folder = run.result()
+        run.result()
         end = now() + round(seconds * SECOND)
-        is_over = False
-        next_store = now() + SECOND
+        judges_masking = any(requirement.of_masking for requirement in load.requests.requirements)
+        if judges_masking or logs.table.unserved:  # every request counts, so the period ends with the last one
+            end = _store_until_load_ends(recorder, load, FaultPeriod(start, end), now)
+        end = _store_until_settled(recorder, load.folder, FaultPeriod(start, end), now)
+        load.stop()
+        if judges_masking and isinstance(logs.faults, LoggedEvents):
+            FaultCounter(require_application(target).system.tables, fault, logs.faults, start).store(load, now)
+    return FaultPeriod(start, end)
 
-        def is_time_to_store() -> bool:
-            return now() >= next_store
 
-        while not is_over:
-            recorder.follow(is_time_to_store)
-            stored_at = now()
-            until = min((observer.until for observer in logs.observers if not observer.problem), default=stored_at)
-            observations, is_settled = recorder.observe(start, max(start, min(end, until)), until)
-            faults = observations["repetitions"]
-            if len(faults) >= MOST_REPETITIONS and (last_at := faults[MOST_REPETITIONS - 1]["recovery"]["end"]) < end:
-                end = last_at
-                observations, is_settled = recorder.observe(start, end, until)
-            last_moment = end + recorder.patience + _LONGEST_LAG
-            is_over = recorder.has_lost_source or (until >= end + SECOND and is_settled) or stored_at >= last_moment
-            if not is_over:
-                observations["stopped"] = {"code": "interrupted", "detail": ""}  # in case these are the last
-            detection.write_observations(folder, observations)
-            pause = max(SECOND, _IDLE_FACTOR * (now() - stored_at))
-            possible_ends = [moment + _USUAL_LAG for moment in (end + SECOND, end + recorder.patience, last_moment)]
-            next_store = min([now() + pause, *(moment for moment in possible_ends if moment > stored_at)])
+def _store_until_load_ends(recorder: Recorder, load: Load, planned: FaultPeriod, now: Clock) -> int:
+    """Stop the load at the end of the planned period, and return when its last request ended."""
+    start, end, _back = planned
+    next_store = now() + SECOND
+    while now() < end and not (recorder.has_lost_source or load.has_ended):
+        recorder.follow_until(min(end, next_store), now)
+        stored_at = now()
+        observations, _is_settled = recorder.observe(start, stored_at, stored_at)
+        detection.write_observations(load.folder, {**observations, "stopped": _INTERRUPTED})
+        if len(observations["repetitions"]) >= MOST_REPETITIONS:
+            break
+        next_store = _plan_next_store(stored_at, now())
     load.stop()
-    return FaultPeriod(start, max(start, min(end, until)))
+    recorder.follow(lambda: load.has_ended)
+    return load.ended
+
+
+def _store_until_settled(recorder: Recorder, folder: Path, planned: FaultPeriod, now: Clock) -> int:
+    """Store the observations until the planned period's last alarms have had their time. Return its real end."""
+    start, end, _back = planned
+    next_store = now() + SECOND
+    while True:
+        recorder.follow_until(next_store, now)
+        stored_at = now()
+        until = recorder.read_until or stored_at
+        observations, is_settled = recorder.observe(start, max(start, min(end, until)), until)
+        faults = observations["repetitions"]
+        if len(faults) >= MOST_REPETITIONS and (last_at := faults[MOST_REPETITIONS - 1]["recovery"]["end"]) < end:
+            end = last_at
+            observations, is_settled = recorder.observe(start, end, until)
+        last_moment = end + recorder.patience + LONGEST_LAG
+        if recorder.has_lost_source or (until >= end + SECOND and is_settled) or stored_at >= last_moment:
+            detection.write_observations(folder, observations)
+            return max(start, min(end, until))
+        detection.write_observations(folder, {**observations, "stopped": _INTERRUPTED})
+        possible_ends = [moment + _USUAL_LAG for moment in (end + SECOND, end + recorder.patience, last_moment)]
+        later_ends = [moment for moment in possible_ends if moment > stored_at]
+        next_store = min([_plan_next_store(stored_at, now()), *later_ends])
+
+
+def _plan_next_store(began: int, ended: int) -> int:
+    return ended + max(SECOND, _IDLE_FACTOR * (ended - began))
 
 
 class Recorder:
@@ -142,6 +190,7 @@ class Recorder:
             until=0,
             has_ids=logs.has_ids,
             is_one_log=len(logs.observers) == 1,
+            are_requests=logs.table.unserved,
             timeout=round(repeat.timeout * SECOND) if repeat.timeout else None,
             lasts=round(fault.lasts * SECOND),
             limit=round((repeat.limit or 0) * SECOND),
@@ -155,6 +204,14 @@ class Recorder:
             for observer in self._logs.observers
         )
 
+    @property
+    def read_until(self) -> int | None:
+        """The time up to which every readable source has been read; None if there is none."""
+        return min((observer.until for observer in self._logs.observers if not observer.problem), default=None)
+
+    def follow_until(self, moment: int, now: Clock) -> None:
+        self.follow(lambda: now() >= moment)
+
     def follow(self, is_over: Callable[[], bool]) -> None:
         while not is_over():
             time.sleep(self._blank["poll"] / SECOND)
@@ -164,13 +221,20 @@ class Recorder:
         """Return the observations from `start` to `end`, and whether reading beyond `until` would add nothing."""
         logs = self._logs
         faults, alarms = (events.list_lines(by_id=logs.has_ids) for events in (logs.faults, logs.alarms))
-        select_lines = partial(select_new_lines, faults, alarms, start)
+
+        def select_lines(doubt: LineDoubt | None = None) -> NewLines:
+            if doubt == "marked" and isinstance(logs.faults, UnservedRequests):
+                return select_new_lines(logs.faults.list_lines(by_id=logs.has_ids, has_marked=True), alarms, start)
+            return select_new_lines(faults, alarms, start, doubt)
+
         rules = replace(self._rules, end=end, until=until)
         lines = select_lines()
         observations, pairing = self._observe_lines(lines, rules)
         self.patience = pairing.patience
 
         doubts = lines.left_out | {doubt: LeftOut(faults.name, number) for doubt, number in pairing.doubts.items()}
+        if isinstance(logs.faults, UnservedRequests) and logs.faults.marked:
+            doubts["marked"] = LeftOut(faults.name, logs.faults.marked)
         for doubt, (source, entries) in doubts.items():
             other, _pairing = self._observe_lines(select_lines(doubt), replace(rules, other_reading=doubt))
             del other["repetitions"][MOST_REPETITIONS:]  # a table that was rebuilt may return all its rows at once
@@ -194,7 +258,7 @@ class Recorder:
             rules, start=start, fault_gaps=fault_gaps, alarm_gaps=alarm_gaps, earlier_alarm_ids=lines.earlier_alarm_ids
         )
         pairing = pair_lines(faults, alarms, rules)
-        fault_times = [fault.at for fault in pairing.faults]
+        fault_times = sorted(self._locate(fault).at for fault in pairing.faults)
         doubt = self._doubt_patterns(faults, alarms)
         stopped = self._find_lack_of_faults(pairing)
         unpaired = [alarm for alarm in pairing.alarms if alarm.standing is not Standing.PAIRED]
@@ -238,7 +302,13 @@ class Recorder:
             return {"code": "unreadable_faults", "detail": observer.problem}
         if self.has_lost_source:
             return {"code": "unreadable", "detail": self._logs.alarms.observer.problem}
-        return None if pairing.faults else {"code": "no_fault", "detail": observer.last_text}
+        if pairing.faults:
+            return None
+        return {"code": "all_served" if self._rules.are_requests else "no_fault", "detail": observer.last_text}
+
+    def _locate(self, fault: LogEvent) -> Arrival:
+        """Return when a fault took place: with its first line, or with the response to its request."""
+        return Arrival(fault.last_at, fault.last_at) if self._rules.are_requests else fault.line
 
     def _doubt_patterns(self, faults: Sequence[Arrival], alarms: Sequence[Arrival]) -> Obstacle | None:
         """Return why the lack of an alarm proves no miss. A wrong pattern looks like a monitor that sees nothing."""
@@ -247,23 +317,25 @@ class Recorder:
             return {"code": "unreadable", "detail": observer.problem}
         if not alarms and not self._logs.alarms.has_said_up:
             return {"code": "no_alarm", "detail": observer.last_text}
+        has_ids = self._logs.has_ids and (not self._rules.are_requests or all(line.id for line in faults))
         has_shared_id = not {line.id for line in faults}.isdisjoint(line.id for line in alarms)
-        if self._logs.has_ids and faults and alarms and not has_shared_id:
+        if has_ids and faults and alarms and not has_shared_id:
             return {"code": "other_ids", "detail": mask(f"«{faults[-1].id}», «{alarms[-1].id}»", end=SHOWN)}
         return None
 
     def _describe_fault(
         self, fault: LogEvent, pairing: Pairing, fault_times: list[int], doubt: Obstacle | None
     ) -> Repetition:
+        moment = self._locate(fault)
         unobserved: Sighting = {
-            "start": fault.line.after, "end": fault.at, "outcome": "unobserved", "after": fault.at, "at": None,
+            "start": moment.after, "end": moment.at, "outcome": "unobserved", "after": moment.at, "at": None,
             "obstacle": None,
         }  # fmt: skip
         deadline = fault.last_at + pairing.timeout
         if fault.answer and fault.standing is Standing.PAIRED:
             failure = unobserved | {"outcome": "seen", "after": fault.answer.after, "at": fault.answer.at}
             if not pairing.is_by_id:  # the alarm may be that of a later fault, and so have been quicker
-                failure["end"] = fault_times[bisect_right(fault_times, max(fault.at, fault.answer.at)) - 1]
+                failure["end"] = fault_times[bisect_right(fault_times, max(moment.at, fault.answer.at)) - 1]
         elif obstacle := doubt or self._excuse_miss(fault):
             failure = unobserved | {"obstacle": obstacle}
         else:
@@ -297,25 +369,36 @@ def _describe_false_alarm(alarm: LogEvent, pairing: Pairing) -> FalseAlarm:
 def check_logs(target: Target, fault: Fault) -> Iterator[tuple[bool | None, str]]:
     """Read a fault's log and the monitor for a moment. Yield whether each works, or None for a doubt, and a message."""
     now = MonotonicClock().now
+    system = require_application(target).system
+    label = f"[[fault]] {fault.name}"
+    if system.tables.monitor is None:
+        with open_fault_lines(system, fault, now) as faults:
+            yield _check_source(label, faults)
+        return
     with open_logs(target, fault, now) as logs:
-        for observer in logs.observers:
-            if isinstance(observer, LogObserver):
-                observer.poll(patience=0)
-            else:
-                observer.poll()
-    for label, events in ((f"[[fault]] {fault.name}", logs.faults), ("[monitor]", logs.alarms)):
-        observer = events.observer
-        prefix = f"{label}, {observer.name}: "
-        log = observer.log if isinstance(observer, LogObserver) else None
-        if observer.problem and not (log and log.is_missing):
-            yield False, f"{label}: {observer.problem}"
-        elif log and (doubt := log.doubt_emptiness()):
-            yield None, prefix + doubt
-        elif matches := events.earlier_count + len(events.list_arrivals(by_id=True)):
-            yield True, prefix + _("se puede leer; coincidencias: {n}", n=matches)
-        elif events.had_said_up or events.has_said_up or not observer.last_text:
-            yield True, prefix + _("se puede leer")
+        if isinstance(logs.faults, UnservedRequests):
+            yield True, f"{label}: {fault.title}"
         else:
-            yield None, prefix + _("aún no coincide ninguna línea; la última: {line}", line=observer.last_text)
+            yield _check_source(label, logs.faults)
+        yield _check_source("[monitor]", logs.alarms)
     if logs.faults.has_ids != logs.alarms.has_ids:
         yield None, _("solo los fallos o solo las alarmas tienen id, así que se emparejará por orden de llegada")
+
+
+def _check_source(label: str, events: LoggedEvents | ReportedEvents) -> tuple[bool | None, str]:
+    observer = events.observer
+    if isinstance(observer, LogObserver):
+        observer.poll(patience=0)
+    else:
+        observer.poll()
+    prefix = f"{label}, {observer.name}: "
+    log = observer.log if isinstance(observer, LogObserver) else None
+    if observer.problem and not (log and log.is_missing):
+        return False, f"{label}: {observer.problem}"
+    if log and (doubt := log.doubt_emptiness()):
+        return None, prefix + doubt
+    if matches := events.earlier_count + len(events.list_arrivals(by_id=True)):
+        return True, prefix + _("se puede leer; coincidencias: {n}", n=matches)
+    if events.had_said_up or events.has_said_up or not observer.last_text:
+        return True, prefix + _("se puede leer")
+    return None, prefix + _("aún no coincide ninguna línea; la última: {line}", line=observer.last_text)

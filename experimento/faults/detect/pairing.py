@@ -5,9 +5,11 @@ false alarm.
 """
 
 from bisect import bisect_left, bisect_right
+from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from heapq import heappop, heappush
 from itertools import pairwise, takewhile
 from math import inf
 from statistics import fmean, median
@@ -24,6 +26,7 @@ from experimento.faults.detect.log_events import (
     group_by_id,
     list_alarms,
     list_faults,
+    list_request_faults,
 )
 from experimento.runs.detection import LineDoubt
 from experimento.sources import Gap
@@ -45,6 +48,7 @@ class PairingRules:
     until: int  # the logs were read up to this moment, so that the last faults could be answered
     has_ids: bool = False
     is_one_log: bool = False
+    are_requests: bool = False  # each fault is one request, whose alarm may come at any time after it was sent
     timeout: int | None = None
     lasts: int = 0
     limit: int = 0  # the longest detection time that a requirement allows
@@ -71,12 +75,10 @@ class Pairing:
 
 def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules) -> Pairing:
     """Pair the lines of both logs, each in order of arrival."""
-    trusts_ids = rules.other_reading == "components"
-    faults, is_by_id = list_faults(fault_lines, rules.lasts, has_ids=rules.has_ids, trusts_ids=trusts_ids)
-    alarms = list_alarms(alarm_lines, rules.lasts, has_ids=rules.has_ids, is_by_id=is_by_id)
+    faults, alarms, is_by_id = _list_events(fault_lines, alarm_lines, rules)
     timeout = rules.timeout or max(_halve_median_gap(faults), rules.limit)
     patience = max(_LEAST_PATIENCE, 2 * timeout)
-    buffered_logs = [events for events in (faults, alarms) if arrive_in_blocks(events)]
+    buffered_logs = _select_buffered(faults, alarms, rules)
 
     are_ids_reused = is_by_id and len({fault.line.id for fault in faults}) < len(faults)
     reach = patience if are_ids_reused and not buffered_logs else inf  # within it, an alarm is about its id's fault
@@ -118,13 +120,34 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
     else:
         chance = _estimate_chance_by_arrival(faults, alarms, timeout, rules)
         are_told_apart = chance < 1 and bool(_select(faults, Standing.PAIRED))
-        if not (are_told_apart or rules.lasts):
+        if not (are_told_apart or rules.lasts or rules.are_requests):
             _mark_shared_alarms(faults, alarms, rules.timeout or patience)
         alarms = _select_counted(alarms, rules.end)
         waits = [(fault.at, fault.answer.at if fault.answer else fault.last_at + timeout) for fault in faults]
         healthy = end - start - measure_union(waits, start, end)
     doubts = _count_doubts(faults, alarms, rules, rules.timeout or patience, is_by_id=is_by_id)
     return Pairing(faults, alarms, is_by_id, bool(buffered_logs), timeout, patience, max(0, healthy), chance, doubts)
+
+
+def _list_events(
+    fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], rules: PairingRules
+) -> tuple[list[LogEvent], list[LogEvent], bool]:
+    """Return the faults, the alarms, and whether they are paired by id."""
+    has_ids = rules.has_ids
+    if rules.are_requests:
+        faults, is_by_id = list_request_faults(fault_lines, has_ids=has_ids)
+        has_ids = is_by_id
+    else:
+        trusts_ids = rules.other_reading == "components"
+        faults, is_by_id = list_faults(fault_lines, rules.lasts, has_ids=has_ids, trusts_ids=trusts_ids)
+    return faults, list_alarms(alarm_lines, rules.lasts, has_ids=has_ids, is_by_id=is_by_id), is_by_id
+
+
+def _select_buffered(faults: list[LogEvent], alarms: list[LogEvent], rules: PairingRules) -> list[list[LogEvent]]:
+    """Return the events of each log that arrives in blocks. Requests that are sent together also fail together."""
+    if not rules.are_requests:
+        return [events for events in (faults, alarms) if arrive_in_blocks(events)]
+    return [alarms] if arrive_in_blocks(alarms) and not arrive_in_blocks(faults) else []
 
 
 def _count_doubts(
@@ -200,14 +223,22 @@ def _has_begun(time: float, fault: LogEvent) -> bool:
 
 
 def _pair_by_arrival(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], window: int, standing: Standing) -> None:
-    """Give each free alarm to the oldest fault that still waits for one. No other order makes more pairs."""
-    waiting_by_id = group_by_id(_select(faults, Standing.ALONE))
+    """Give each free alarm to the waiting fault whose window ends first. No other order makes more pairs.
+
+    That is the oldest one, unless a slow request was sent before a quick one.
+    """
+    coming_by_id = group_by_id(_select(faults, Standing.ALONE))
+    waiting_by_id = defaultdict[str, list[tuple[int, int, LogEvent]]](list)  # heaps
     for alarm in _select(alarms, Standing.ALONE):
-        waiting = waiting_by_id[alarm.line.id]
-        while waiting and waiting[0].last_at + window < alarm.line.after:
-            waiting.popleft()
-        if waiting and waiting[0].line.after - _LEAD <= alarm.at:
-            _link(waiting.popleft(), alarm, standing)
+        coming, waiting = coming_by_id[alarm.line.id], waiting_by_id[alarm.line.id]
+        while coming and coming[0].line.after - _LEAD <= alarm.at:
+            fault = coming.popleft()
+            heappush(waiting, (fault.last_at + window, -len(coming), fault))
+        while waiting:
+            window_end, _order, fault = heappop(waiting)
+            if alarm.line.after <= window_end:
+                _link(fault, alarm, standing)
+                break
 
 
 def _may_be_merely_slow(faults: Sequence[LogEvent], alarms: Sequence[LogEvent], patience: int, end: int) -> bool:

@@ -127,8 +127,10 @@ def _describe_faults(fault_runs: Sequence[FaultRun]) -> str:
     name = fault_run.fault.name
     detection = fault_run.detection
     times = len(list_active_faults(fault_run.run)) if fault_run.run and fault_run.run.is_repeated else 0
+    sentence = N_("Fallos «{name}» que el propio sistema produjo en {time}: {n}.")
+    if counts := fault_run.summary.get("own_faults"):
+        return _(sentence, name=name, time=format_duration(counts["watched"]), n=count(counts["faults"]))
     if detection and detection.own:
-        sentence = N_("Fallos «{name}» que el propio sistema produjo en {time}: {n}.")
         return _(sentence, name=name, time=format_duration(detection.own.watched), n=count(len(detection.repetitions)))
     if not times:
         return _("Prueba con el fallo «{name}».", name=name)

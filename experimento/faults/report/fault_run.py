@@ -109,7 +109,8 @@ def judge_fault(target: Target, fault: Fault, folder: Path, outcome: ExperimentO
         back=audit.back,
         ended=audit.ended,
     )
-    if result.times and "count_by" in run.plan and not run.detection:  # `report` needs them to count the same periods
+    is_single_injection = not (run.detection or run.has_own_faults)
+    if result.times and "count_by" in run.plan and is_single_injection:  # `report` needs them for the same periods
         records.write_document(folder / records.FAULT_TIMES, result.times)
     write_report(folder, cast("Summary", result.summary))
     return FaultRun(fault, run, result)

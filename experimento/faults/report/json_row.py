@@ -8,7 +8,7 @@ from experimento.faults.report.verdict_text import STATES, get_diagnoses
 from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.wording import count_partly_read
 
-_OPTIONAL_FIGURES = ("masked", "time_without_service", "detection", "count_by")  # copied from the summary
+_OPTIONAL_FIGURES = ("masked", "own_faults", "time_without_service", "detection", "count_by")  # copied from the summary
 
 
 def serialise_fault_run(played: FaultRun) -> dict[str, Any]:

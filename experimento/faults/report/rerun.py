@@ -12,6 +12,7 @@ from experimento.faults.report.verdict_text import count_deciding_repetitions, l
 from experimento.judgement.added_answers import PLANNED_BASELINE, SHORTEST_BASELINE
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.models import UnavailableAnswers
+from experimento.judgement.own_masking import count_deciding_requests
 from experimento.limits import MOST_REPETITIONS
 from experimento.reports.requirements import size_masking_hold
 from experimento.stats.metrics import Metric, find_metric
@@ -52,16 +53,19 @@ def _iter_sizes(fault_run: FaultRun, result: FaultResult, load: FaultLoad) -> It
     start, end = compute_excused_window(fault, load) if fault.excuse else (0, 0)
     to_recover = _MARGIN * (hold + fault.recovers) / _AFTER_INJECTION
     ended_early = is_unobserved(fault, result) or _AFTER_INJECTION * load.seconds < hold
-    if ended_early and not load.repeat and load.seconds < to_recover:
+    if ended_early and not (load.repeat or fault.is_own) and load.seconds < to_recover:
         yield "--duration", to_recover
     if (detection := fault_run.detection) and detection.own:
         done = len(detection.repetitions)
         for more in list_further_faults(fault_run.summary):
-            yield "--duration", estimate_watch_seconds(done + more, done, detection.own)
+            yield "--duration", estimate_watch_seconds(done + more, done, detection.own.watched)
     for item in summary.get("requirements", ()):
         if find_metric(item["subject"]).of_monitor:
             continue
-        if item["subject"] == Metric.MASKED:
+        if item["subject"] == Metric.MASKED and (counts := summary.get("own_faults")):
+            if needed := count_deciding_requests(item, counts.get("met", 0)):
+                yield "--duration", estimate_watch_seconds(needed, counts["met"], counts["watched"])
+        elif item["subject"] == Metric.MASKED:
             shares = summary.get("masked", {}).get("unavailable")
             if shares and item["verdict"] == Verdict.INCONCLUSIVE:
                 yield from _size_answers(load, shares)

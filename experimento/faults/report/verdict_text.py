@@ -212,7 +212,7 @@ def _iter_doubts(fault_run: FaultRun, result: FaultResult) -> Iterator[str]:
 def _iter_gaps(summary: Summary, result: FaultResult) -> Iterator[str]:
     """Yield the load's missing evidence, and then its warnings, which may name the cause."""
     has_other_gaps = not all(gap.startswith(_(UNSEEN)) for gap in summary["gaps"])
-    if result.lost is None and "detection" not in summary and has_other_gaps:
+    if result.lost is None and not {"detection", "own_faults"} & summary.keys() and has_other_gaps:
         yield _("sin contabilizar: nadie dice qué fue de las peticiones aceptadas")
     yield from summary["gaps"]
     caveats = _list_run_caveats(summary)  # they have lines of their own, and decide nothing
@@ -255,7 +255,7 @@ def build_next_step(fault_runs: Sequence[FaultRun], path: str, rerun: str) -> Do
         step = _("Siguiente paso: repita la prueba con más peticiones.")
         if count_deciding_repetitions(fault_runs):
             step = _("Siguiente paso: repita el fallo más veces.")
-        elif any(fault_run.detection and fault_run.detection.own for fault_run in fault_runs):
+        elif any(fault_run.fault.is_own for fault_run in fault_runs):
             step = _("Siguiente paso: observe el sistema durante más tiempo.")
         return [Paragraph([*location, step]), Code(rerun)]
     if code is Exit.MET and not path:  # the page need not say "hand in this page"
@@ -327,8 +327,10 @@ def list_figure_lines(fault_run: FaultRun) -> list[str]:
 
 
 def has_fault_figures(summary: Summary) -> bool:
-    """Return whether the fault was repeated or a requirement is about masking."""
-    return "detection" in summary or any(item["subject"] == Metric.MASKED for item in summary.get("requirements", ()))
+    """Return whether the fault was repeated or counted, or a requirement is about masking."""
+    if "detection" in summary or "own_faults" in summary:
+        return True
+    return any(item["subject"] == Metric.MASKED for item in summary.get("requirements", ()))
 
 
 def get_diagnoses(played: FaultRun) -> list[finding_texts.FindingDescription]:

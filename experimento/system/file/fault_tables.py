@@ -13,6 +13,7 @@ from experimento.limits import MOST_REPETITIONS
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.system.file.values import (
     Address,
+    Boolean,
     Command,
     ComponentAddress,
     Count,
@@ -37,7 +38,7 @@ _Sigterm = Literal["top", "all"]
 
 
 class CommandFault(Table):
-    """A fault that one shell command injects and another undoes, or one that the system makes and logs itself."""
+    """A fault that one shell command injects and another undoes, or one that the system makes itself."""
 
     name: str
     inject: Command = ""
@@ -52,8 +53,10 @@ class CommandFault(Table):
     """Instead of `log`: a query with a row for each fault. Its first column is the fault's id."""
     database: str = ""
     """For `sql`: SQLAlchemy database URL."""
+    unserved: Boolean = False
+    """Instead of `log`: each request of `[put]` that is not served is one fault, at the time of its response."""
     line: Expression = ""
-    """Regular expression for the line of a fault. A group `id`, here and in `down`, pairs it with its alarm.
+    """Regular expression for the line of a fault. A group `id` ties it to its request, and to its alarm in `down`.
 
     Optional for `sql`, and for a `command` that exits: each row or line is then a fault.
     """
@@ -65,7 +68,7 @@ class CommandFault(Table):
     lasts: PositiveTime = 5.0
     """Time from the fault's beginning to `undo`; the minimum, if a monitor times it. Requirements raise the default.
 
-    For a system's own faults: lines closer than this are one fault. By default each is one; with ids, 1 s.
+    For a system's own faults: lines closer than this are one fault. By default each is one; paired by id, 1 s.
     """
     recovers: PositiveTime = 30.0
     """Time that the service may take to recover after `undo`, and the component to stop after `inject`."""
@@ -78,6 +81,9 @@ class CommandFault(Table):
     def _is_complete(self) -> Self:
         if not NAME.fullmatch(self.name):
             raise ValueError(_("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE)))
+        if self.unserved:
+            self._check_unserved()
+            return self
         if self.source or self.line or self.database:
             self._check_log()
             return self
@@ -89,6 +95,10 @@ class CommandFault(Table):
         if self.confirm_key:
             self._one_of(*_CONFIRM_KEYS)
         return self
+
+    def _check_unserved(self) -> None:
+        for key in sorted(self.model_fields_set - {"name", "unserved", "component"}):
+            raise ValueError(_("con «unserved», cada petición sin servir es un fallo: quite «{key}»", key=key))
 
     def _check_log(self) -> None:
         for key in ("inject", "undo", "recovers", *_CONFIRM_KEYS):
@@ -104,7 +114,12 @@ class CommandFault(Table):
     @property
     def source(self) -> str:
         """The key through which the system's own faults are read; empty for an injected fault."""
-        return next((key for key in _LOGS if getattr(self, key)), "")
+        return next((key for key in (*_LOGS, "unserved") if getattr(self, key)), "")
+
+    @property
+    def has_ids(self) -> bool:
+        """Whether each line or row of the system's own faults has an id."""
+        return bool(self.sql) or "id" in re.compile(self.line).groupindex
 
     @property
     def confirm_key(self) -> str:

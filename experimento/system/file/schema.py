@@ -387,6 +387,15 @@ class Experiment(Table):
         """The faults that the system makes itself. Any request may draw one of them."""
         return [fault for fault in self.fault if not fault.inject]
 
+    def find_fault(self, name: str) -> CommandFault:
+        """Return the table of a fault that the file is known to have."""
+        return next(fault for fault in self.fault if fault.name == name)
+
+    @property
+    def has_request_ids(self) -> bool:
+        """Whether the system knows the ids of the requests: it gets them, or it answers with them."""
+        return self.put.sends_id or self.request.id is not None
+
     @property
     def periodic_task(self) -> str:
         """The name of the task whose interval is `[put] every`, if the file tells it."""
@@ -408,7 +417,7 @@ class Experiment(Table):
             yield _("sin [app], el [[process]] del broker necesita «exec» para saber si está en marcha")
         if not NAME.fullmatch(self.name):
             yield _("«{name}»: {rule}", name=self.name, rule=_(NAME_RULE))
-        if self.request.id is None and not self.put.sends_id and (self.app or self.witness):
+        if not self.has_request_ids and (self.app or self.witness):
             yield _(
                 "nada lleva el id de la petición: o se toma de la respuesta ([request.id]), o va «{mark}» en [put]",
                 mark=MARK,
@@ -423,8 +432,8 @@ class Experiment(Table):
         faults = Counter(fault.name for fault in self.fault)
         if duplicate := next((name for name in faults if faults[name] > 1), None):
             yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
-        if self.monitor is None and self.own_faults:
-            yield _("un [[fault]] sin «inject» es del propio sistema, y necesita un [monitor] que lo detecte")
+        if any(fault.unserved for fault in self.fault) and not {"put", "monitor"} <= self.model_fields_set:
+            yield _("«unserved» necesita un [put] que haga las peticiones, y un [monitor] que anote sus errores")
         hops = Counter(hop.title for hop in self.hop)
         if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)

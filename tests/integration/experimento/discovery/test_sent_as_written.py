@@ -117,7 +117,7 @@ def test_every_table_of_a_file_sends_its_address_and_escapes_as_written(server, 
         setup = [{{ url = "{url}&e={escapes}", capture.token = {{ json = "/token" }} }}]
         put = {{ url = "{url}&e={escapes}&t={{token}}", body = {{ e = "{escapes}" }}, headers.E = "{escapes}" }}
         request.id.json = "/token"
-        witness = [{{ url = "{url}&e={escapes}&id={{id}}", headers.E = "{escapes}" }}]
+        witness = [{{ url = "{url}&e={escapes}&id={{id}}", headers.E = "{escapes}", where = {{}} }}]
         monitor.url = "{url}&e={escapes}"
     """
     system = reading.parse_system(text, tmp_path / "a.toml", {"KEY": "a/{token}="}.get)

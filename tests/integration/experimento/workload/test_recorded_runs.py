@@ -83,4 +83,5 @@ def test_an_address_that_is_not_utf8_is_percent_encoded(folder):
     with answering(response(b"ok")) as server:
         address = server.url.rstrip("/")
         run(folder, f"experimento load {LOAD} --url {address}/caf\udce9; experimento report")
-    assert read_plan(folder)["url"] == f"{address}/caf%E9"
+    assert {request.path for request in server.received} == {"/status/caf%E9"}
+    assert read_plan(folder)["url"] == f"{address}/***"
