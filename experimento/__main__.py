@@ -50,6 +50,8 @@ PURPOSES = (
         'faults run receptor-down --require "detection_p95<5s"' + (" --here" if sys.platform == "win32" else ""),
         {
             "up": N_("Arranca toda la suite: broker, trabajadores y API."),
+            "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
+            "check": N_("Prueba una vez ese archivo, o un archivo de destinos."),
             "load": N_("Ejecuta una prueba de carga y emite un veredicto."),
             "faults": N_("Inyecta fallos bajo carga; mide su detección y su enmascaramiento."),
             "plan": N_("Calcula cuántas peticiones hacen falta para demostrar un requisito."),
@@ -76,10 +78,8 @@ PURPOSES = (
     ),
     Purpose(
         N_("Averiguar por qué su Celery pierde tareas"),
-        'init --curl "curl http://127.0.0.1:8000/orders -d item=lamp"',
+        "diagnose --experiment experiment.toml" if extension.COMMANDS else "account",
         {
-            "init": N_("Describe su aplicación en experiment.toml, a partir de una petición."),
-            "check": N_("Prueba una vez ese archivo, o un archivo de destinos."),
             **{name: summary for name, (_module, summary) in extension.COMMANDS.items()},
             "account": N_("Dice qué pasó con cada petición real: hecha, fallida o perdida."),
         },

@@ -15,7 +15,7 @@ from comun.config.settings import get_user_environment, variable
 from comun.errors import ConfigurationError
 from comun.http.client import Response
 from comun.http.conditions import find_mismatch, parse_json
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.variables import escape_literal
 from comun.installation import accounting_install_command, shell_join
 from comun.messages import DEADLINE
@@ -52,6 +52,10 @@ from experimento.system.request.request_fields import RequestField
 from experimento.system.request.request_values import RequestPart
 from experimento.system.request.variation import plan_variation
 
+_MAY_BE_PERIODIC = N_(
+    "Si ninguna petición publica su tarea, como ocurre con una periódica, use --task NOMBRE en vez de --curl, y "
+    "añada --force."
+)
 _LOADER = "celery_accounting.loader:Loader"
 _PASSWORD_FIELD = re.compile(rb"""<input\b[^<>]*\btype\s*=\s*["']?password""", re.IGNORECASE)
 _DUPLICATE_STATUSES = (400, 409, 422, 500)
@@ -140,15 +144,9 @@ def discover(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
         _warn_about_response(response, browser, report)
         is_duplicate = read_reason(response).kind is RefusalKind.DUPLICATE
         may_be_duplicate = is_duplicate or bool(likely_fields)
-        report.missing(explain_missing_trace(observer, response.status, may_be_duplicate=may_be_duplicate))
+        report_missing_trace(observer, response.status, report, may_be_duplicate=may_be_duplicate)
         if is_duplicate and not likely_fields:
             report.missing(advise_choosing_fields(browser.build_system(put)))
-        report.missing(
-            _(
-                "Si ninguna petición publica su tarea, como ocurre con una periódica, use --task NOMBRE en vez de "
-                "--curl, y añada --force."
-            )
-        )
     describe_application(order, attempt, observer, draft, report)
     where = {} if redirect else choose_where(response)
     comments = _explain_checks(attempt, where, report)
@@ -376,7 +374,16 @@ def _describe_match(match: RequestMatch, status: int) -> str:
     )
 
 
-def explain_missing_trace(observer: JournalObserver, status: int, *, may_be_duplicate: bool) -> str:
+def report_missing_trace(observer: JournalObserver, status: int, report: Reporter, *, may_be_duplicate: bool) -> None:
+    """Warn that no journal shows the request. That is no problem for a plain HTTP service."""
+    if observer.may_be_celery():
+        report.missing(_explain_missing_trace(observer, status, may_be_duplicate=may_be_duplicate))
+        report.missing(_(_MAY_BE_PERIODIC))
+    else:
+        report.found(_("Respuesta {code}. Si hay tareas Celery detrás, vea docs/es/accounting.md.", code=status))
+
+
+def _explain_missing_trace(observer: JournalObserver, status: int, *, may_be_duplicate: bool) -> str:
     """Explain why no journal shows the request, and how to change that."""
     opening = _(
         "Respuesta {code}, pero ningún diario vio la petición: el archivo solo medirá las respuestas.", code=status

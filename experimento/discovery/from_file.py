@@ -18,8 +18,8 @@ from experimento.discovery.from_curl import (
     DiscoveryRequest,
     choose_where,
     describe_application,
-    explain_missing_trace,
     refuse_login,
+    report_missing_trace,
 )
 from experimento.discovery.observation import JournalObserver
 from experimento.discovery.redirect_pattern import build_pattern
@@ -76,7 +76,7 @@ def vary_file(order: DiscoveryRequest, report: Reporter) -> tuple[str, str]:
     _update_response(editor, system, first, report)
     draft = Draft(system.folder, vault, environment, report.found, report.missing, observer.server)
     if first.match is None:
-        report.missing(explain_missing_trace(observer, first.response.status, may_be_duplicate=False))
+        report_missing_trace(observer, first.response.status, report, may_be_duplicate=False)
     elif system.tables.app is None:
         describe_application(order, first, observer, draft, report)
     _update_tasks(editor, system, first, draft, report)

@@ -67,6 +67,11 @@ class JournalObserver:
         """The existing folders that were given, or that belong to this directory or to the server."""
         return [folder for folder in sorted(self._own_paths) if folder.is_dir()]
 
+    def may_be_celery(self) -> bool:
+        """Return whether a worker beside the application, or a journal, suggests that it uses Celery."""
+        has_events = bool(self.list_unattributed()) or self.has_received()
+        return bool(self.nearby or self.own_folders) or has_events or self.has_server_journal()
+
     def start(self) -> None:
         """Forget the events so far."""
         for tail in self._tails:

@@ -112,11 +112,25 @@ def discover(app, url, *options):
     return output, system, [find_pids(process, system.folder)[0] for process in tables]
 
 
+@pytest.mark.parametrize("has_worker", [False, True])
+def test_journals_are_explained_only_beside_a_celery_worker(tmp_path, has_worker):
+    port = free_port()
+    (tmp_path / "celery").write_text("import http.server; http.server.test(http.server.SimpleHTTPRequestHandler, "
+                                     f"port={port}, bind='127.0.0.1')")  # fmt: skip
+    argv = [sys.executable, "celery", "worker" if has_worker else "other"]
+    with running(argv, port, cwd=tmp_path, stderr=subprocess.DEVNULL) as url:
+        code, output = experimento(tmp_path, "init", "--curl", f"curl {url}/")
+
+    assert code == 0, output
+    assert ("CELERY_LOADER" in output, "--task" in output, "diario" in output) == (has_worker,) * 3
+    assert ("docs/es/accounting.md" in output) != has_worker
+
+
 def test_without_journals_it_prints_how_to_enable_them_and_overwrites_nothing(tmp_path):
     port, log = free_port(), tmp_path / "requests.log"
     argv = [sys.executable, "-m", "http.server", "--bind", "127.0.0.1", str(port)]
     with log.open("w") as file, running(argv, port, cwd=tmp_path, stderr=file) as url:
-        code, output = experimento(tmp_path, "init", "--curl", f"curl {url}/")
+        code, output = experimento(tmp_path, "init", "--curl", f"curl {url}/", "--journals", str(tmp_path))
         assert code == 0, output
         assert f"Se envía una vez: GET {url}/" in output
         assert "export CELERY_LOADER=celery_accounting.loader:Loader" in output
