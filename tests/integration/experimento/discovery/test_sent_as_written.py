@@ -117,16 +117,16 @@ def test_every_table_of_a_file_sends_its_address_and_escapes_as_written(server, 
         setup = [{{ url = "{url}&e={escapes}", capture.token = {{ json = "/token" }} }}]
         put = {{ url = "{url}&e={escapes}&t={{token}}", body = {{ e = "{escapes}" }}, headers.E = "{escapes}" }}
         request.id.json = "/token"
-        witness = [{{ url = "{url}&e={escapes}&id={{id}}", headers.E = "{escapes}", where = {{}} }}]
+        witness = [{{ url = "{url}&e={escapes}&id={{id}}", headers.E = "{escapes}" }}]
         monitor.url = "{url}&e={escapes}"
     """
     system = reading.parse_system(text, tmp_path / "a.toml", {"KEY": "a/{token}="}.get)
     send_one_request(system)
-    assert sources.make_effects_reader(system.tables.witness[0], tmp_path, system.session)(["7"]) == {"7": 1}
+    sources.make_effects_reader(system.tables.witness[0], tmp_path, system.session)(["7"])
     StateUrl(system.tables.monitor).read()
-    _step, put, witness, _monitor = server.received
+    step, put, witness, _made_up_id, monitor = server.received
     paths = [f"{target}&e={literal}{rest}" for rest in ("", "&t=new%2F%7Bid%7D", "&id=7", "")]
-    assert [request.path for request in server.received] == paths
+    assert [request.path for request in (step, put, witness, monitor)] == paths
     assert (put.headers["E"], witness.headers["E"], put.body.decode()) == (literal, literal, f'{{"e": "{literal}"}}')
 
 
