@@ -91,6 +91,8 @@ def _compare_figure(test: JudgedSides, benefit: Benefit, requirement: Requiremen
     """Return a change only if it also holds with the worse side's work as early as its witnesses allow."""
     if benefit is Benefit.RECOVERY and any("unmeasured" in run.summary["time_without_service"] for run in test.runs):
         return Change.UNKNOWN
+    if benefit is Benefit.SHARE:  # it is about all the requests
+        requirement = None
     change = _COMPARERS[benefit](test, requirement)
     if not (change.is_real and any(judged.run.ends for judged in test.runs)):
         return change
@@ -119,6 +121,8 @@ def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | No
         return None
     if benefit is Benefit.RECOVERY:
         return benefit if all("time_without_service" in run.summary for run in test.runs) else None
+    if requirement.of_masking and any(judged.run.has_own_faults for judged in test.runs):
+        return Benefit.MASKING if all("masked" in judged.summary for judged in test.runs) else Benefit.SHARE
     if benefit is Benefit.SHARE:
         return Benefit.MASKING if test.has_faults else benefit
     return benefit if all(requirement.text in judged.results for judged in test.runs) else None
@@ -188,11 +192,15 @@ def _recovers_by_itself(judged: JudgedRun) -> bool:
     )
 
 
-def select_exposed(judged: JudgedRun) -> Flags:
-    """Flag the requests during the faults, whose share does not depend on the load's length. Without a fault, all."""
+def select_exposed(judged: JudgedRun, requirement: Requirement | None = None) -> Flags:
+    """Flag the requests during the faults, whose share does not depend on the load's length. Without a fault, all.
+
+    A system's own faults last for the whole run, so only `masked` selects the requests that met one.
+    """
     during = select_requests(judged.run, judged.measures).during
-    if not during.any():
-        return ~during
+    is_about_all = judged.run.has_own_faults and not (requirement and requirement.of_masking)
+    if is_about_all or not during.any():
+        return np.ones_like(during)
 
     # That selection goes on while requests keep failing after the undo, even if those are the service's usual failures.
     outages = measure_outages(judged.run, judged.measures)
@@ -205,8 +213,8 @@ def select_exposed(judged: JudgedRun) -> Flags:
     return during
 
 
-def _compare_good_shares(test: JudgedSides, _requirement: Requirement | None) -> Change:
-    return _compare_shares(test, lambda judged: test.flag_good(judged)[select_exposed(judged)])
+def _compare_good_shares(test: JudgedSides, requirement: Requirement | None) -> Change:
+    return _compare_shares(test, lambda judged: test.flag_good(judged)[select_exposed(judged, requirement)])
 
 
 def _compare_latencies(test: JudgedSides, requirement: Requirement | None) -> Change:

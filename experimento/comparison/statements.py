@@ -138,8 +138,10 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
                 "Durante el fallo, las peticiones que tardaron menos de {time} fueron {before} antes y {after} después."
             )
         return _(sentence, time=format_duration(requirement.value), before=before, after=after)
-    before, after = _format_exposed_shares(test, test.flag_good)
-    if test.has_answers:
+    before, after = _format_exposed_shares(test, test.flag_good, gain.requirement)
+    if not test.has_faults:  # the system made them itself
+        sentence = N_("De las peticiones con fallo, las servidas fueron {before} antes y {after} después.")
+    elif test.has_answers:
         sentence = N_(
             "Durante el fallo, las peticiones con «Disponible» a tiempo fueron {before} antes y {after} después."
         )
@@ -203,9 +205,11 @@ def state_credit(gain: Gain) -> str:
     return _("No hay una mejora clara: con estos datos, una diferencia así puede ser azar.")
 
 
-def _format_exposed_shares(test: JudgedSides, flag_good: Callable[[JudgedRun], Flags]) -> Iterator[str]:
+def _format_exposed_shares(
+    test: JudgedSides, flag_good: Callable[[JudgedRun], Flags], requirement: Requirement | None = None
+) -> Iterator[str]:
     for side in test.sides:
-        samples = [flag_good(judged)[select_exposed(judged)] for judged in side]
+        samples = [flag_good(judged)[select_exposed(judged, requirement)] for judged in side]
         yield format_share(sum(int(sample.sum()) for sample in samples), sum(map(len, samples)))
 
 

@@ -68,9 +68,9 @@ def judge_own_masking(run: Run, measures: Measures, requirement: Requirement, as
     added = np.zeros_like(met)
     advice = []
     for doubt in _iter_doubts(run, measures, faults, met):
-        rows = np.flatnonzero(doubt.requests & adverse & ~added)[: doubt.most]
-        added[rows] = True
-        advice += [doubt.advice] if len(rows) else []
+        if (doubt.requests & adverse).any():
+            added[np.flatnonzero(doubt.requests & adverse & ~added)[: doubt.most]] = True
+            advice.append(doubt.advice)
     if not advice:
         return item
     other = _judge_requests(measures, met | added, requirement, assumption)
@@ -128,8 +128,8 @@ def _iter_doubts(run: Run, measures: Measures, faults: RequestFaults, met: Flags
         "hay fallos cuyo id no es de ninguna petición ({n}), como «{id}»; revise el grupo «id» de «line», y que nadie "
         "más use el sistema"
     )
-    foreign = faults["foreign"]
-    yield _Doubt(np.ones_like(met), _(advice, n=count(foreign), id=clean(faults["foreign_id"])), most=foreign)
+    if foreign := faults["foreign"]:  # last, so that its limit is spent on requests that no other doubt covers
+        yield _Doubt(np.ones_like(met), _(advice, n=count(foreign), id=clean(faults["foreign_id"])), most=foreign)
 
 
 def _explain_lack_of_requests(faults: RequestFaults) -> str:
@@ -191,4 +191,5 @@ def describe_own_faults(counts: OwnFaultCounts) -> str:
 
 
 def describe_met_counts(good: int | None, total: int) -> str:
+    """Return a text such as "served 377 of the 380 requests that met a fault"."""
     return _("servidas {good} de las {total} peticiones con fallo", good=count(good), total=count(total))

@@ -175,12 +175,13 @@ class UnservedRequests:
 
     name = "[put]"
     problem = last_text = ""
+    gaps: Sequence[Gap] = ()
 
     def __init__(self, list_requests: Callable[[], Sequence[Record]], now: Clock, *, has_ids: bool) -> None:
         self.observer = self
         self.has_ids = has_ids
         self.since = self.until = now()  # the monitor is read from `since` on
-        self.gaps: list[Gap] = []  # each has a request that is no fault, and yet may have raised an alarm
+        self.unjudged_ids: list[str] = []  # of the requests that are no fault, and yet may have raised an alarm
         self.marked = 0  # accepted responses with a mark of an error
         self._list_requests = list_requests
         self._now = now
@@ -192,18 +193,16 @@ class UnservedRequests:
     def list_lines(self, *, by_id: bool, has_marked: bool = False) -> SourceLines:
         """Return each request as a line that arrives with its response. With `has_marked`, a mark is a failure too."""
         lines = []
-        self.gaps = []
+        self.unjudged_ids = []
         self.marked = 0
         for request in self._list_requests():
             if request.outcome is RequestOutcome.ACCEPTED and not request.success_if:
                 continue
             self.marked += bool(request.success_if)
             sent = request.sent or request.intended
-            done = request.done or sent
-            if request.client_limit:
-                self.gaps.append(Gap(sent, done, _("una petición terminó por un límite del cliente")))
-            elif sent < self.since:
-                self.gaps.append(Gap(sent, done, _("la carga empezó antes que la lectura")))
+            name = canonical(request.id or "") if by_id else ""
+            if request.client_limit or sent < self.since:
+                self.unjudged_ids.append(name)
             elif has_marked or not request.success_if:
-                lines.append(Arrival(sent, done, canonical(request.id or "") if by_id else ""))
+                lines.append(Arrival(sent, request.done or sent, name))
         return SourceLines(self.name, lines)

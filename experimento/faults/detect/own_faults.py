@@ -228,6 +228,8 @@ class Recorder:
             return select_new_lines(faults, alarms, start, doubt)
 
         rules = replace(self._rules, end=end, until=until)
+        if isinstance(logs.faults, UnservedRequests):
+            rules = replace(rules, unjudged_ids=logs.faults.unjudged_ids)
         lines = select_lines()
         observations, pairing = self._observe_lines(lines, rules)
         self.patience = pairing.patience

@@ -49,6 +49,7 @@ class PairingRules:
     has_ids: bool = False
     is_one_log: bool = False
     are_requests: bool = False  # each fault is one request, whose alarm may come at any time after it was sent
+    unjudged_ids: Sequence[str] = ()  # as in `UnservedRequests`; an id is "" if it is unknown
     timeout: int | None = None
     lasts: int = 0
     limit: int = 0  # the longest detection time that a requirement allows
@@ -110,6 +111,7 @@ def pair_lines(fault_lines: Sequence[Arrival], alarm_lines: Sequence[Arrival], r
         _mark_alone(faults, Standing.UNSURE)
         for alarm in (*reminders, *_select(alarms, Standing.ALONE)):
             alarm.standing = Standing.DISTANT
+    _allow_for_unjudged(alarms, rules.unjudged_ids, is_by_id=is_by_id)
     _allow_for_gaps(faults, alarms, rules, rules.until - rules.start if buffered_logs else timeout, is_by_id=is_by_id)
 
     faults = _select_counted(faults, rules.end)
@@ -309,6 +311,13 @@ def _allow_for_buffer(buffered: Sequence[LogEvent], others: Sequence[LogEvent], 
     # A log that is overdue may have stopped. One log for both is in order, so it owes only the last few partners.
     may_have_stopped = rules.until - flushes[-1] > 2 * longest_wait or (rules.is_one_log and len(unanswered) > 3)
     _excuse_until_pair(pending[::-1], Standing.UNSURE if may_have_stopped else Standing.IGNORED)
+
+
+def _allow_for_unjudged(alarms: Sequence[LogEvent], ids: Sequence[str], *, is_by_id: bool) -> None:
+    """Each request that is no fault may explain one alarm: that of its id, or any if no id shows which."""
+    known_ids = set(filter(None, ids)) if is_by_id else set()
+    _mark_alone((alarm for alarm in alarms if alarm.line.id in known_ids), Standing.IGNORED)
+    _mark_alone(_select(alarms, Standing.ALONE)[: len(ids) - len(known_ids)], Standing.UNSURE)
 
 
 def _allow_for_gaps(
