@@ -98,7 +98,7 @@ def _place_columns(rates: Mapping[str, Floats], high: float) -> list[tuple[float
 def _place_faults(run: Run, fault: FaultSpan | None, span: int) -> list[tuple[float, float]]:
     """Return where each injection starts and ends on the axis. Of a repeated fault, `fault` is only the last one."""
     periods = list_fault_spans(run)
-    if fault and not run.is_repeated:
+    if fault and not (run.is_repeated or run.has_own_faults):
         periods = [fault]
     start = min(record.intended for record in run.records)
     return [(scale_to_axis(first - start, span), scale_to_axis(last - start, span)) for first, last in periods]

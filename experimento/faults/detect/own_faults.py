@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
+from importlib import import_module
 from pathlib import Path
 
 from comun.i18n.language import _
@@ -119,6 +120,8 @@ def watch_own_faults(
     with open_logs(target, fault, now, lambda: load.requests.list_records()) as logs, ThreadPoolExecutor(1) as pool:  # noqa: PLW0108 the load has not started yet
         recorder = Recorder(logs, fault, repeat)
         start = now()
+        # Pairing imports it. That takes a second, in which no line would be read, so the monitor would look slow.
+        pool.submit(import_module, "scipy.special")
         run = pool.submit(load.wait_for_start)  # the first requests of a load already cause faults
         recorder.follow(run.done)
         run.result()

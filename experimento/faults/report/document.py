@@ -289,16 +289,16 @@ def _build_tables(fault_runs: Sequence[FaultRun]) -> Document:
             cells.append([name, *(row[column] for column in columns)])
         return Section(heading, [Table([_("Fallo"), *(titles[column] for column in columns)], cells, is_prose=True)])
 
-    narrow_tables = [
-        select_columns(_("Disponibilidad del servicio"), _SERVICE_COLUMNS),
-        select_columns(_("Peticiones"), _REQUEST_COLUMNS),
-    ]
+    has_periods = _has_injections(fault_runs)
+    narrow_tables = [select_columns(_("Disponibilidad del servicio"), _SERVICE_COLUMNS)] if has_periods else []
+    narrow_tables.append(select_columns(_("Peticiones"), _REQUEST_COLUMNS))
     if ranks and len(fault_runs) > 1:  # a single fault has these figures in its own section
         verdict_column = len(titles) - 1
         narrow_tables.append(select_columns(_("Detección"), range(_FIGURES + 1, verdict_column)))
     # The verdict quotes error messages. A fault's name has only characters that are safe.
     whole_table = Table(titles, [[*cells, quote_whole(verdict)] for *cells, verdict in rows])
-    return [OnPage([*narrow_tables, _explain_columns()], [whole_table]), *_build_answers_table(fault_runs)]
+    notes = _explain_columns(has_periods=has_periods)
+    return [OnPage([*narrow_tables, notes], [whole_table]), *_build_answers_table(fault_runs)]
 
 
 def list_column_titles(ranks: Sequence[str] = ()) -> list[str]:
@@ -353,16 +353,14 @@ def _list_detection_ranks(fault_runs: Sequence[FaultRun]) -> list[str]:
     return sorted(ranks, key=lambda rank: float(rank.removeprefix("p")))
 
 
-def _explain_columns() -> Paragraph:
-    notes = [
-        _(
-            "«Durante» abarca al menos 5 s desde que empieza cada inyección, así que puede incluir peticiones "
-            "anteriores o posteriores al fallo. Para el enmascaramiento, cite la cifra de «masked», que no las cuenta. "
-            "«Recuperación» es lo que tarda el servicio, y no el monitor, tras deshacer el fallo."
-        ),
-        _("«—» indica que la cifra no se midió o no se aplica a esta prueba."),
-    ]
-    return Paragraph(notes, Emphasis.NOTE)
+def _explain_columns(*, has_periods: bool) -> Paragraph:
+    periods = _(
+        "«Durante» abarca al menos 5 s desde que empieza cada inyección, así que puede incluir peticiones "
+        "anteriores o posteriores al fallo. Para el enmascaramiento, cite la cifra de «masked», que no las cuenta. "
+        "«Recuperación» es lo que tarda el servicio, y no el monitor, tras deshacer el fallo."
+    )
+    dashes = _("«—» indica que la cifra no se midió o no se aplica a esta prueba.")
+    return Paragraph([periods, dashes] if has_periods else [dashes], Emphasis.NOTE)
 
 
 def _build_answers_table(fault_runs: Sequence[FaultRun]) -> Document:
