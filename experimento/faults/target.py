@@ -31,7 +31,7 @@ from experimento.faults.inject.injector import (
     get_running_suite,
 )
 from experimento.faults.observers import MonitorView
-from experimento.faults.observers.log import MonitorLog, StatePatterns, open_log
+from experimento.faults.observers.log import MonitorLog, StatePatterns
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.sign_watch import SignWatch
@@ -43,6 +43,7 @@ from experimento.runs.events import EventKind
 from experimento.sources import Clock
 from experimento.supervision import fault_events, fault_history
 from experimento.supervision.running import read_supervised
+from experimento.system.evidence.logs import open_log
 from experimento.system.evidence.monitor_api import MonitorApi
 from experimento.system.file.fault_tables import COMPONENT, Monitor
 from experimento.system.reading import System, read_system

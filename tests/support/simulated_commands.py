@@ -86,5 +86,5 @@ def simulate_commands(commands: Mapping[str, ListingCommand | FollowingCommand])
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("experimento.sources.command._Process", lambda text, _folder, **_options: commands[text].start())
         patch.setattr("experimento.sources.command.time", clock)
-        patch.setattr("experimento.faults.observers.log.BackgroundSource", lambda source, _now, _pause: source)
+        patch.setattr("experimento.system.evidence.logs.BackgroundSource", lambda source, _now, _pause: source)
         yield

@@ -6,14 +6,14 @@ from comun.i18n.figures import count
 from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from comun.secrets import mask
-from experimento.faults.detect.log_events import Arrival
 from experimento.faults.detect.newness import SourceLines
-from experimento.faults.observers import SHOWN, ReportedState
-from experimento.faults.observers.log import LINE_PATIENCE, Log, quote_line
+from experimento.faults.observers import ReportedState
 from experimento.faults.observers.observer import BLIND, StateObserver
 from experimento.runs.records import Record, RequestOutcome
 from experimento.sources import Clock, Entry, Flood, Gap, add_gaps
+from experimento.sources.blocks import Arrival
 from experimento.sources.lines import LinePattern
+from experimento.system.evidence.logs import LINE_PATIENCE, SHOWN, Log, quote_line
 
 # Characters in one reading. The smallest usual buffer has 4,096 bytes, of which UTF-16 leaves fewer.
 _BUFFERFUL = 3_500

@@ -18,7 +18,7 @@ from experimento.faults.detect.repetition import MOST_UNOBSERVED, Controls, Repe
 from experimento.faults.live_requests import LiveRequests
 from experimento.faults.load import Load
 from experimento.faults.observers import MonitorView
-from experimento.faults.observers.log import Log, MonitorLog
+from experimento.faults.observers.log import MonitorLog
 from experimento.faults.observers.observer import StateObserver
 from experimento.faults.observers.panel import SuitePanel
 from experimento.faults.observers.url import StateUrl, WatchedTarget
@@ -32,6 +32,7 @@ from experimento.judgement.measures import measure_run
 from experimento.runs import detection
 from experimento.runs.detection import Observations, ObstacleCode
 from experimento.runs.run_folder import Run
+from experimento.system.evidence.logs import Log
 from experimento.system.file.fault_tables import Monitor
 from experimento.system.reading import read_system
 from experimento.system.suite import make_variable_lookup

@@ -5,25 +5,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import groupby, pairwise
-from typing import NamedTuple
 
 from experimento.sources import Gap
+from experimento.sources.blocks import BLOCK_GAP, BLOCK_SILENCE, Arrival
 
 SECOND = 1_000_000
 _DEFAULT_LASTS = SECOND  # lines of one id this close to its first are one fault, or one alarm
-BLOCK_GAP = 20_000  # the most between two lines of one block
-BLOCK_SILENCE = 250_000  # the least before a block
-_EMPTY_READINGS = 5  # that silence, in readings: a slow query brings several rows at once without any buffer
-
-
-class Arrival(NamedTuple):
-    """A matching line. It was written no later than `at` and, unless it was buffered, after `after`."""
-
-    after: int
-    at: int
-    id: str = ""
-    is_in_bulk: bool = False  # it was read with a bufferful of text
-    may_be_old: bool = False  # as in `Entry`
+_EMPTY_READINGS = 5  # BLOCK_SILENCE, in readings: a slow query brings several rows at once without any buffer
 
 
 class Standing(Enum):

@@ -5,11 +5,11 @@ another reading, in which they are new, and a verdict must hold under all.
 """
 
 from collections.abc import Collection, Sequence
-from itertools import groupby
 from typing import NamedTuple
 
-from experimento.faults.detect.log_events import BLOCK_GAP, BLOCK_SILENCE, SECOND, Arrival
+from experimento.faults.detect.log_events import SECOND
 from experimento.runs.detection import LineDoubt
+from experimento.sources.blocks import BLOCK_GAP, Arrival, find_first_block
 
 
 class SourceLines(NamedTuple):
@@ -55,7 +55,8 @@ def select_new_lines(faults: SourceLines, alarms: SourceLines, start: int, new: 
     # The run begins after a block of history in either source, so that no line is left without its partner.
     history_end = -1
     for source in (faults, alarms):
-        if new != "history" and source.may_print_history and (block := _find_first_block(source)):
+        may_have_history = new != "history" and source.may_print_history
+        if may_have_history and (block := find_first_block(source.lines, is_followed=source.is_followed)):
             left_out.setdefault("history", LeftOut(source.name, len(block)))
             history_end = max(history_end, block[-1].at)
     earlier_alarm_ids = {*alarms.earlier_ids, *(line.id for line in alarms.lines if line.at <= history_end)}
@@ -65,31 +66,6 @@ def select_new_lines(faults: SourceLines, alarms: SourceLines, start: int, new: 
 
 def _drop_returned(lines: Sequence[Arrival]) -> list[Arrival]:
     return [line for line in lines if not line.may_be_old]
-
-
-def _find_first_block(source: SourceLines) -> list[Arrival]:
-    """Return the first lines if several entries came in one reading, with those that followed in blocks.
-
-    A long history takes several readings, and may stall. It has ended when an entry comes alone. If none ever does, as
-    in a buffered log, a silence ends it.
-    """
-    readings = [list(group) for _at, group in groupby(source.lines, key=lambda line: line.at)]
-    if not source.is_followed:  # a listing has all its history at once
-        del readings[1:]
-    ends_at_silence = not any(map(_is_one_entry, readings))
-    block: list[Arrival] = []
-    for reading in readings:
-        if _is_one_entry(reading):
-            is_end_of_block = block and reading[0].at - block[-1].at <= BLOCK_GAP
-            return block + reading if is_end_of_block else block
-        if ends_at_silence and block and reading[0].after - block[-1].at >= BLOCK_SILENCE:
-            break
-        block += reading
-    return block
-
-
-def _is_one_entry(lines: Sequence[Arrival]) -> bool:
-    return len(lines) == 1 or (bool(lines[0].id) and len({line.id for line in lines}) == 1)
 
 
 def drop_reprints(lines: Sequence[Arrival], earlier_ids: Collection[str]) -> Sequence[Arrival]:

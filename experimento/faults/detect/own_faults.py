@@ -14,7 +14,7 @@ from comun.secrets import mask
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.arrivals import LoggedEvents, LogObserver, ReportedEvents, UnservedRequests
 from experimento.faults.detect.detection import create_observations
-from experimento.faults.detect.log_events import SECOND, Arrival, LogEvent, Standing
+from experimento.faults.detect.log_events import SECOND, LogEvent, Standing
 from experimento.faults.detect.newness import LeftOut, NewLines, select_new_lines
 from experimento.faults.detect.pairing import Pairing, PairingRules, measure_union, pair_lines
 from experimento.faults.detect.request_faults import (
@@ -25,8 +25,7 @@ from experimento.faults.detect.request_faults import (
     watch_request_faults,
 )
 from experimento.faults.load import Load
-from experimento.faults.observers import SHOWN, MonitorView
-from experimento.faults.observers.log import Log, open_log, quote_line
+from experimento.faults.observers import MonitorView
 from experimento.faults.observers.observer import StateObserver, describe_gap, is_blind
 from experimento.faults.plan import FaultPeriod, RepeatPlan
 from experimento.faults.target import Target, require_application
@@ -35,7 +34,9 @@ from experimento.runs import detection
 from experimento.runs.detection import FalseAlarm, LineDoubt, LineReading, Observations, Obstacle, Repetition, Sighting
 from experimento.runs.records import Record
 from experimento.sources import Clock
+from experimento.sources.blocks import Arrival
 from experimento.sources.lines import LinePattern
+from experimento.system.evidence.logs import SHOWN, Log, open_log, quote_line
 from experimento.system.file.fault_tables import CommandFault, Monitor
 from experimento.workload.load import MonotonicClock
 

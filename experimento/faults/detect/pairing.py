@@ -17,9 +17,7 @@ from statistics import fmean, median
 import numpy as np
 
 from experimento.faults.detect.log_events import (
-    BLOCK_SILENCE,
     SECOND,
-    Arrival,
     LogEvent,
     Standing,
     arrive_in_blocks,
@@ -30,6 +28,7 @@ from experimento.faults.detect.log_events import (
 )
 from experimento.runs.detection import LineDoubt
 from experimento.sources import Gap
+from experimento.sources.blocks import BLOCK_SILENCE, Arrival
 from experimento.stats.intervals import binomial_p_value, pick_nearest_rank
 
 _LEAD = 100_000  # two logs are read apart, so an alarm may arrive this long before its fault

@@ -9,17 +9,18 @@ from comun.i18n.language import _
 from comun.inputs.id_spelling import canonical
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.arrivals import LoggedEvents, LogObserver
-from experimento.faults.detect.log_events import SECOND, Arrival, merge_lines
+from experimento.faults.detect.log_events import SECOND, merge_lines
 from experimento.faults.detect.newness import SourceLines, select_new_lines
 from experimento.faults.load import Load
-from experimento.faults.observers.log import LINE_PATIENCE, open_log, quote_line
 from experimento.faults.plan import FaultPeriod
 from experimento.faults.target import Target, require_application
 from experimento.runs.detection import Obstacle
 from experimento.runs.records import Record
 from experimento.runs.request_faults import RequestFaults, UnreadPeriod, write_request_faults
 from experimento.sources import Clock, Gap
+from experimento.sources.blocks import Arrival
 from experimento.sources.lines import LinePattern
+from experimento.system.evidence.logs import LINE_PATIENCE, open_log, quote_line
 from experimento.system.file.fault_tables import CommandFault
 from experimento.system.file.schema import Experiment
 from experimento.system.reading import System

@@ -6,7 +6,6 @@ from typing import NamedTuple, Protocol
 from experimento.sources import Entry
 
 CERTAIN = "certain"  # the evidence of a reading that says "up" in so many words
-SHOWN = 160  # characters of a line or a response that a report may quote
 
 
 class ReportedState(Enum):

@@ -12,9 +12,10 @@ from comun.http.errors import HttpError
 from comun.i18n.language import _
 from comun.secrets import mask
 from comun.text import clean
-from experimento.faults.observers import CERTAIN, SHOWN, MonitorReport, ReportedState
+from experimento.faults.observers import CERTAIN, MonitorReport, ReportedState
 from experimento.output.request_masking import mask_address
 from experimento.sources.lines import LinePattern
+from experimento.system.evidence.logs import SHOWN
 from experimento.system.evidence.monitor_api import MonitorApi, NotFound
 from experimento.system.file.fault_tables import Monitor
 

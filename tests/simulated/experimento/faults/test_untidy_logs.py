@@ -4,10 +4,11 @@ import random
 
 import pytest
 
-from experimento.faults.detect.log_events import SECOND, Arrival, Standing
+from experimento.faults.detect.log_events import SECOND, Standing
 from experimento.faults.detect.newness import drop_reprints
 from experimento.faults.detect.pairing import PairingRules, pair_lines
 from experimento.sources import Gap
+from experimento.sources.blocks import Arrival
 from tests.support.self_failing import SelfFailing
 
 

@@ -14,10 +14,11 @@ from comun.errors import SuiteError
 from comun.http.client import Response
 from experimento.faults.detect import detection
 from experimento.faults.observers import ReportedState
-from experimento.faults.observers.log import LINE_PATIENCE, MonitorLog, StatePatterns, open_log
+from experimento.faults.observers.log import MonitorLog, StatePatterns
 from experimento.faults.observers.url import StateUrl, WatchedTarget, classify_response
 from experimento.faults.target import find_target
 from experimento.system.commands import run_fault_command
+from experimento.system.evidence.logs import LINE_PATIENCE, open_log
 from experimento.system.file.fault_tables import Monitor
 from experimento.workload.load import MonotonicClock
 from tests.support.waiting import free_port, wait_until
