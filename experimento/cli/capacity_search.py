@@ -29,14 +29,13 @@ from experimento.capacity.report import (
 from experimento.capacity.search import Capacity, SearchEnd, search_capacity
 from experimento.cli.options import load as load_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.requirements import parse_requirements
+from experimento.cli.options.requirements import parse_for_system
 from experimento.exits import Exit
 from experimento.limits import MAX_PROBES, MOST_PROBES
 from experimento.output.progress import make_console
 from experimento.output.terminal import echo, make_painter, print_document
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs import records
-from experimento.runs.latency import HOPS
 from experimento.runs.records import ConnectionMode
 from experimento.stats.outage import DeclaredOutage
 from experimento.stats.requirements import Requirement
@@ -75,7 +74,7 @@ def run_search(
 ) -> Exit:
     """Run the search and report its result."""
     settings = Settings.load()
-    required = parse_requirements(texts, described.hops if described else HOPS)
+    required = parse_for_system(texts, described)
     system = system_options.choose_system(described, url, settings)
     by = by or _choose_unit(system, connections)
     connection_mode = load_options.choose_connection_mode(click.get_current_context(), is_open=by == "rate")

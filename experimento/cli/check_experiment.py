@@ -17,6 +17,7 @@ from comun.installation import shell_join
 from comun.text import clean
 from experimento.cli import extension
 from experimento.cli.check_delivery import MAY_BE_OWN_FAULT, CheckResult, follow_in_application, follow_in_ledger
+from experimento.cli.check_measures import add_measure_checks
 from experimento.cli.init_output import make_reporter
 from experimento.cli.vary_offer import list_offered_fields, offer_to_vary
 from experimento.discovery.call import iter_json_leaves
@@ -105,7 +106,8 @@ def _list_declared_faults(system: System) -> list[str]:
 
 def _run_checks(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:
     yield True, _("{path}: válido", path=system.file)
-    yield from _check_request(system, settings, wait) if system.has_load else _check_fault_tables(system, settings)
+    checks = _check_request(system, settings, wait) if system.has_load else _check_fault_tables(system, settings)
+    yield from add_measure_checks(system, checks)
 
 
 def _check_request(system: System, settings: Settings, wait: float) -> Iterator[CheckResult]:

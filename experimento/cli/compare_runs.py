@@ -34,6 +34,7 @@ from experimento.exits import Exit
 from experimento.faults.catalogue import build_suite_faults
 from experimento.garbage import pause_garbage_collection
 from experimento.judgement.accounting import account_for_checks
+from experimento.judgement.logged_values import has_doubtful_values
 from experimento.judgement.summary import has_unknowns
 from experimento.judgement.wording import explain_partly_read
 from experimento.output.terminal import echo, make_painter, measure_width, shorten_path
@@ -113,8 +114,9 @@ def _print_with_page(
     """Write the page and print the tables. In a pipe, even with `2>&1`, the conclusion stays the last line."""
     is_terminal = sys.stdout.isatty()
     notice = _save_page(comparisons, render_html, records.find_folder(last_path) / _PAGE)
-    if all(run.plan.get("no_load") for comparison in comparisons for run in comparison.runs):
-        click.echo(notice)  # the tables are about requests
+    has_load = not all(run.plan.get("no_load") for comparison in comparisons for run in comparison.runs)
+    if not (has_load or any(comparison.figures for comparison in comparisons)):
+        click.echo(notice)  # the tables are about requests and measures
         return
     if not is_terminal:
         click.echo(notice, err=True)
@@ -178,9 +180,13 @@ def _decide_exit(comparison: RunComparison) -> Exit:
         )
         echo(clean(message, _LONGEST), err=True)
         return Exit.INCONCLUSIVE
+    if names := [run.name for run in comparison.runs if has_doubtful_values(run)]:
+        message = _("No concluyente: faltan valores, o no se pueden leer, en {names}.", names=", ".join(names))
+        echo(clean(message, _LONGEST), err=True)
+        return Exit.INCONCLUSIVE
     if any(figure.change is Change.WORSE for figure in figures):
         return Exit.NOT_MET
-    all_have_requests = all(run.counted for run in comparison.runs)
+    all_have_requests = all(run.counted or run.plan.get("no_load") for run in comparison.runs)
     is_empty = not figures or not all_have_requests
     differs = any(figure.change is Change.SHIFTED and figure.subject != "reported" for figure in figures)
     return Exit.INCONCLUSIVE if differs or is_empty or find_undecided(figures) else Exit.MET

@@ -7,17 +7,23 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from comun.config.settings import Settings
+from comun.errors import ConfigurationError
 from comun.i18n import language
-from comun.i18n.language import N_
+from comun.i18n.language import N_, _
 from experimento.cli import localized
 from experimento.cli.options import common as common_options
 from experimento.cli.options import system as system_options
-from experimento.cli.options.load import build_load_model, choose_arrival_option, choose_connection_mode, load_options
+from experimento.cli.options.load import (
+    build_load_model,
+    choose_arrival_option,
+    choose_connection_mode,
+    load_options,
+    refuse_request_options,
+)
 from experimento.cli.options.quantities import Seconds
-from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_requirements
+from experimento.cli.options.requirements import METRICS, get_sequential_target, parse_for_system
 from experimento.exits import Exit
 from experimento.output.terminal import echo
-from experimento.runs.latency import HOPS
 from experimento.stats.outage import DeclaredOutage
 
 if TYPE_CHECKING:
@@ -43,7 +49,7 @@ if TYPE_CHECKING:
     """),
     epilog=METRICS,
 )
-@load_options()
+@load_options(duration_help=N_("Duración de la carga con --rate o, sin [put], de la lectura de los [[measure]]."))
 @common_options.url
 @localized.option(
     "--until-decided", is_flag=True, help=N_("Termina en cuanto el requisito sobre el servicio está decidido.")
@@ -84,9 +90,11 @@ def command(
     until_stopped: bool,
     **model: Any,
 ) -> Exit:
+    if described and not described.has_load:
+        return _judge_without_load(ctx, described)
     arrival_option = choose_arrival_option(ctx)
     settings = Settings.load()
-    required = parse_requirements(texts, described.hops if described else HOPS, with_fault=with_fault)
+    required = parse_for_system(texts, described, with_fault=with_fault)
 
     from experimento.comparison.suggestion import suggest_comparison
     from experimento.reports.judge_folder import get_default_requirements
@@ -117,3 +125,35 @@ def command(
     if not told and (suggestion := suggest_comparison(done.folder)):
         echo(suggestion)
     return done.exit
+
+
+def _judge_without_load(ctx: click.Context, system: System) -> Exit:
+    """Read the measures of a file without `[put]` for `--duration`, and judge them."""
+    from experimento.comparison.suggestion import suggest_comparison
+    from experimento.reports.judge_folder import judge_folder
+    from experimento.system.file.schema import NEEDS_REQUESTS
+    from experimento.workload.run import print_report_with_path
+    from experimento.workload.without_load import UnloadedRun, watch_measures
+
+    values = ctx.params
+    if not system.tables.measure:
+        message = _("falta [put]; sin esa tabla, el archivo solo sirve para «faults» y «check»")
+        raise ConfigurationError(f"{system.file}: {message}")
+    refuse_request_options(ctx, "shape", "replay", "url", "until_decided", "timeout", "settle")
+    required = parse_for_system(values["texts"], system)
+    for requirement in required:
+        if requirement.needs_requests:
+            raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
+    if not required:
+        first = system.tables.measure[0]
+        example = f"{first.name}_p95<100ms" if first.unit else f"{first.name}>=99%"
+        raise click.UsageError(_('Sin [put] hace falta un requisito, como --require "{example}"', example=example))
+
+    texts = [requirement.text for requirement in required]
+    run = UnloadedRun(system, Settings.load(), texts, values["out"], values["name"])
+    watch_measures(run, values["duration"], values["outage"] and values["outage"].text)
+    summary = judge_folder(run.folder, required)
+    print_report_with_path(summary, run.folder)
+    if suggestion := suggest_comparison(run.folder):
+        echo(suggestion)
+    return Exit.INTERRUPTED if summary["run"]["interrupted"] else Exit(summary["exit"])

@@ -78,7 +78,8 @@ def command(
         extension.refuse_without_package("--diagnosis")
     folder = _resolve_run_folder(run or runs / "latest")
     plan = records.read_plan(folder)
-    required = parse_requirements(texts, (*plan.get("hops", HOPS), *plan.get("declared_hops", ())), with_fault=True)
+    hops = (*plan.get("hops", HOPS), *plan.get("declared_hops", ()))
+    required = parse_requirements(texts, hops, plan.get("measures", {}), with_fault=True)
     stored = read_stored_verdict(folder)
     summary = judge_folder(folder, required, outage)
     if out is not None:

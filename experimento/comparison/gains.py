@@ -18,8 +18,9 @@ from experimento.comparison.t_tests import run_arcsine_test
 from experimento.comparison.two_runs import Change
 from experimento.exits import Exit
 from experimento.judgement.detection import Detection, read_detection
+from experimento.judgement.logged_values import flag_good_values, has_doubtful_values
 from experimento.judgement.masking import InjectionTimes, list_active_faults, select_requests
-from experimento.judgement.measures import flag_within_limit
+from experimento.judgement.measures import flag_within_limit, select_certain_values
 from experimento.judgement.time_without_service import measure_outages
 from experimento.judgement.witness_times import assume_earliest_ends
 from experimento.reports.provenance import list_code_warnings
@@ -117,8 +118,13 @@ def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | No
     benefit = requirement.metric.spec.benefit
     if benefit is Benefit.DETECTION:
         return benefit if all(_list_detection_times(side) for side in test.sides) else None
-    if not test.has_load:
-        return None
+    if benefit is Benefit.LOGGED:
+        return benefit if all(len(flag_logged(judged, requirement)) for judged in test.runs) else None
+    return _choose_benefit_for_clients(requirement, test) if test.has_load else None
+
+
+def _choose_benefit_for_clients(requirement: Requirement, test: JudgedSides) -> Benefit | None:
+    benefit = requirement.metric.spec.benefit
     if benefit is Benefit.RECOVERY:
         return benefit if all("time_without_service" in run.summary for run in test.runs) else None
     if requirement.of_masking and any(judged.run.has_own_faults for judged in test.runs):
@@ -145,7 +151,8 @@ def _iter_obstacles(test: JudgedSides, benefit: Benefit) -> Iterator[Obstacle]:
     if _depends_on_hold(test, benefit):
         yield Obstacle.OTHER_HOLD
     has_broken_accounts = any(judged.exit is Exit.BROKEN for judged in test.after)
-    if has_broken_accounts or test.has_dropped_answers or any(map(_is_doubtful, test.runs)):
+    has_doubts = benefit is Benefit.LOGGED and any(has_doubtful_values(judged.run) for judged in test.runs)
+    if has_doubts or has_broken_accounts or test.has_dropped_answers or any(map(_is_doubtful, test.runs)):
         yield Obstacle.DOUBTFUL_RUN
 
 
@@ -221,6 +228,19 @@ def _compare_latencies(test: JudgedSides, requirement: Requirement | None) -> Ch
     if requirement is None:
         return Change.UNKNOWN
     return _compare_shares(test, lambda judged: flag_within_limit(requirement, judged.measures)[select_exposed(judged)])
+
+
+def flag_logged(judged: JudgedRun, requirement: Requirement) -> Flags:
+    """Flag the values of a measure that comply with a requirement. A run may have none."""
+    if requirement.text not in judged.results or requirement.subject not in judged.run.logged:
+        return np.zeros(0, bool)
+    return flag_good_values(requirement, select_certain_values(judged.run.logged[requirement.subject]))
+
+
+def _compare_logged(test: JudgedSides, requirement: Requirement | None) -> Change:
+    if requirement is None:
+        return Change.UNKNOWN
+    return _compare_shares(test, lambda judged: flag_logged(judged, requirement))
 
 
 def _compare_shares(test: JudgedSides, flag_good: Callable[[JudgedRun], Flags]) -> Change:
@@ -410,4 +430,5 @@ _COMPARERS: dict[Benefit, Callable[[JudgedSides, Requirement | None], Change]] =
     Benefit.SHARE: _compare_good_shares,
     Benefit.LATENCY: _compare_latencies,
     Benefit.COUNT: _compare_counts,
+    Benefit.LOGGED: _compare_logged,
 }

@@ -23,7 +23,7 @@ from experimento.reports.run_report import get_headline
 from experimento.reports.timeline_plot import FaultSpan
 from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Flags, ShareSample, bound_rise
-from experimento.stats.metrics import Benefit
+from experimento.stats.metrics import Benefit, MetricKind
 from experimento.stats.requirements import Requirement
 
 _WORST_FIRST = (Exit.BROKEN, Exit.NOT_MET, Exit.INCONCLUSIVE, Exit.MET)
@@ -221,12 +221,16 @@ def _judge_run(compared: ComparedRun, requirements: Mapping[str, Requirement]) -
     measures = compared.measures
     summary = summarize(run, read_requirements(run))
     results = {result["text"]: result for result in summary["requirements"]}
-    borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, measures)]
+    borrowed = [wanted for text, wanted in requirements.items() if text not in results and _can_judge(wanted, compared)]
     if borrowed:
         results |= {result["text"]: result for result in summarize(run, borrowed)["requirements"]}
     return JudgedRun(excuse_doubtful_misses(run, list_signs(run, measures)), compared.fault, measures, summary, results)
 
 
-def _can_judge(requirement: Requirement, measures: Measures) -> bool:
-    """Return False for a limit on the time of a hop that this run does not have."""
+def _can_judge(requirement: Requirement, compared: ComparedRun) -> bool:
+    """Return False for a requirement on a hop or a measure that this run does not have."""
+    measures = compared.measures
+    if requirement.is_logged:
+        is_time = requirement.kind is MetricKind.TIME
+        return requirement.subject in (measures.logged_times if is_time else measures.logged_answers)
     return requirement.metric.spec.benefit is not Benefit.LATENCY or requirement.subject in measures.stages

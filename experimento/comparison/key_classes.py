@@ -44,6 +44,8 @@ _ROWS = (
     (KeyClass.MONITOR, "monitor.", "sql down up status where headers poll"),
     (KeyClass.TEST, "monitor.", "timeout"),  # it decides what is a miss
     (KeyClass.NONE, "monitor.", "repeat"),
+    (KeyClass.TEST, "measure.", "log command sql database line unit decimal"),
+    (KeyClass.NONE, "", "measure.name run.measures"),
     # The suite's settings.
     (KeyClass.NONE, "", " ".join((*LOCATION_SETTINGS, "RECEPTOR_SEED"))),
     (KeyClass.TEST, "RECEPTOR_", "AVAILABILITY"),

@@ -40,7 +40,7 @@ from experimento.output.document import (
     to_plain,
 )
 from experimento.reports import page
-from experimento.reports.plots import build_detection_plot
+from experimento.reports.plots import build_detection_plot, build_value_plot
 from experimento.reports.provenance import build_edit_section, build_hypothesis
 from experimento.reports.run_report import EXIT_TONES
 from experimento.reports.timeline_plot import build_timelines, place_outages
@@ -83,7 +83,9 @@ def summarize_page(tests: Sequence[JudgedSides]) -> list[str]:
     lines = [_state_verdicts(tests)]
     for test in tests:
         gains = list_gains(test)
-        has_whole_share = gains and test.has_comparable_wholes and gains[0].benefit is not Benefit.DETECTION
+        has_whole_share = (
+            gains and test.has_load and test.has_comparable_wholes and gains[0].benefit is not Benefit.DETECTION
+        )
         texts = [state_whole_share(test)] if has_whole_share else []
         texts += [state_figure(test, gain) for gain in gains] or [_explain_unmeasured(test)]
         texts += [state_credit(gain) for gain in gains[:1]]
@@ -130,6 +132,8 @@ def _build_statement(test: JudgedSides) -> Document:
 
 
 def _explain_unmeasured(test: JudgedSides) -> str:
+    if not test.has_load and not any(judged.run.detection for judged in test.runs):
+        return _("En alguna ejecución no se leyó ningún valor.")
     return _(_UNMEASURED) if test.has_load else _("En alguna ejecución no se observó la detección de ningún fallo.")
 
 
@@ -183,6 +187,7 @@ def _build_results(test: JudgedSides) -> Document:
     counts = [judged.summary.get("count_by") for judged in shown_runs]
     return [
         *(_draw_detections(test, shown_runs) if is_detection else _draw_timelines(test, shown_runs)),
+        *_draw_logged_values(test, shown_runs),
         tabulate_requirements(test),
         *([] if is_detection else tabulate_during_faults([*map(_, SIDE_TITLES)], counts)),
         Paragraph([*map(quote, list_warnings(test))], Emphasis.WARNING),
@@ -223,7 +228,22 @@ def _draw_detections(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
     summaries: list[Summary] = [{**judged.summary, "requirements": [*judged.results.values()]} for judged in runs]
     plots = [build_detection_plot(summary, longest) for summary in summaries]
     titles = _title_charts(test, [name_monitor([judged]) for judged in runs])
-    return [page.draw("plots.html", "paired_detections", titles, plots)] if all(plots) else []
+    return [page.draw("plots.html", "paired_dots", titles, plots, "detection_times")] if all(plots) else []
+
+
+def _draw_logged_values(test: JudgedSides, runs: Sequence[JudgedRun]) -> Document:
+    """Draw each measure that both runs have, on one scale."""
+    before, after = ({figures["name"]: figures for figures in run.summary.get("measures", ())} for run in runs)
+    charts = []
+    for pair in ((figures, after[name]) for name, figures in before.items() if name in after):
+        longest = max((value for figures in pair for _at, value in figures["points"]), default=0.0)
+        plots = [
+            build_value_plot(figures, [*run.results.values()], longest) for figures, run in zip(pair, runs, strict=True)
+        ]
+        titles = _title_charts(test, [_("«{name}», según el sistema", name=figures["name"]) for figures in pair])
+        if all(plots):
+            charts.append(page.draw("plots.html", "paired_dots", titles, plots, "logged_values"))
+    return charts
 
 
 def _build_edits(test: JudgedSides) -> Document:

@@ -15,7 +15,7 @@ import numpy as np
 
 from experimento.comparison.t_tests import run_arcsine_test, run_welch_test
 from experimento.comparison.tail import ALL_RANKS, choose_tail_rank, measure_ranks
-from experimento.comparison.two_runs import RANKS, Change, Figure, extract_columns
+from experimento.comparison.two_runs import RANKS, Change, Figure, extract_columns, get_measure_name, list_usual_ranks
 from experimento.judgement.measures import Measures
 from experimento.runs.latency import CLIENT_STAGES, END_TO_END, GET
 
@@ -26,6 +26,7 @@ MIN_RUNS = 3  # runs per side: two give too poor an estimate of the variance
 
 # A test's alpha is its chance of a false alarm. These four add up to 5 %.
 _SHARE_ALPHAS = {"service": 0.01, "reported": 0.005}
+_LOGGED_ALPHA = _SHARE_ALPHAS["reported"]  # for all the measures of a system, which has no receptor
 _BODY_ALPHA = 0.025  # for the latency of ordinary requests
 _TAIL_ALPHA = 0.01  # for that of the slowest ones
 
@@ -81,11 +82,11 @@ def _test_figure(
     subject, rank = key
     values_before = np.array(values[key][: len(before)])
     values_after = np.array(values[key][len(before) :])
+    alpha = _choose_alpha(key, groups, values)
     if rank is None:
         smallest_sample = min(_count_sample(run, subject) for run in (*before, *after))
-        interval, detectable = run_arcsine_test(values_before, values_after, _SHARE_ALPHAS[subject], smallest_sample)
+        interval, detectable = run_arcsine_test(values_before, values_after, alpha, smallest_sample)
     else:
-        alpha = _choose_latency_alpha(subject, groups[rank], values)
         interval, detectable = run_welch_test(values_before, values_after, alpha)
     return Figure(
         subject,
@@ -101,7 +102,16 @@ def _test_figure(
 
 def _count_sample(run: Measures, share: str) -> int:
     """Return what a share is out of. With 400 requests and 350 answers, `service` is of 400 and `reported` of 350."""
+    if name := get_measure_name(share):
+        return len(run.logged_answers[name])
     return int(run.answered.sum()) if share == "reported" else len(run.intended)
+
+
+def _choose_alpha(key: Key, groups: _Groups, values: Figures) -> float:
+    subject, rank = key
+    if get_measure_name(subject):
+        return _LOGGED_ALPHA / sum(bool(get_measure_name(other)) for other, _rank in values)
+    return _SHARE_ALPHAS[subject] if rank is None else _choose_latency_alpha(subject, groups[rank], values)
 
 
 def _choose_latency_alpha(stage: str, group: _RankGroup, values: Figures) -> float:
@@ -112,7 +122,7 @@ def _choose_latency_alpha(stage: str, group: _RankGroup, values: Figures) -> flo
     primary_stage = get_primary_stage(values)
     if stage == primary_stage:
         return group.alpha
-    stages = {subject for subject, percentile in values if percentile}
+    stages = {subject for subject, percentile in values if percentile and not get_measure_name(subject)}
     other_stages = stages - {primary_stage}
     return group.alpha / (len(other_stages) * len(group.ranks))
 
@@ -129,7 +139,7 @@ def _dismiss_if_isolated(figure: Figure, figures: Mapping[Key, Figure], groups: 
 
 def _list_prerequisites(figure: Figure, groups: _Groups, primary_stage: str) -> list[Key]:
     """Return the figures that must change for this one to count (fixed-sequence test, Maurer 1995)."""
-    if figure.rank is None:  # a share stands alone
+    if figure.rank is None or get_measure_name(figure.subject):  # a share stands alone, and so does a measure
         return []
     ranks = groups[figure.rank].ranks
     if figure.subject != primary_stage:  # a hop's p95 needs the end-to-end p50, and its p99.9 the end-to-end p99
@@ -160,7 +170,7 @@ def collect_figures(runs: Iterable[Measures]) -> dict[Key, list[float]]:
             figures.setdefault((name, None), []).append(float(flags.mean()))
         for stage, values in times.items():
             percentiles = measure_ranks(values)
-            for rank in ALL_RANKS if stage in CLIENT_STAGES else RANKS:
+            for rank in ALL_RANKS if stage in CLIENT_STAGES else list_usual_ranks(stage):
                 figures.setdefault((stage, rank), []).append(percentiles[rank])
     return figures
 
@@ -171,8 +181,9 @@ def select_common_figures(runs: Sequence[Figures]) -> dict[Key, list[float]]:
     timed_runs = serving_runs or runs
     common = {}
     for key in timed_runs[0]:
-        _subject, rank = key
-        required_in = timed_runs if rank else runs  # a missing latency can stand as infinite, but a share cannot
+        subject, rank = key
+        is_latency = rank and not get_measure_name(subject)
+        required_in = timed_runs if is_latency else runs  # a missing latency can stand as infinite, but a share cannot
         if all(key in run for run in required_in):
             common[key] = [run[key][0] if key in run else inf for run in runs]
     return common

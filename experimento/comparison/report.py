@@ -7,7 +7,7 @@ from math import inf, isfinite, isnan
 from comun.i18n.figures import THIN, count, decimal, percent, round_share
 from comun.i18n.language import N_, _, ngettext
 from experimento.comparison.repetition import Key
-from experimento.comparison.two_runs import Change, Figure, find_stand_ins, find_undecided
+from experimento.comparison.two_runs import Change, Figure, find_stand_ins, find_undecided, get_measure_name
 from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
@@ -167,10 +167,11 @@ def _describe_scope(figures: Sequence[Figure]) -> Text:
 
 
 def _select_main_figures(figures: Sequence[Figure]) -> list[Figure]:
-    """Return the availabilities, and the main percentiles of the primary stage."""
+    """Return the availabilities, the main percentiles of the primary stage, and the median of each measure."""
     stage = END_TO_END if any(figure.subject == END_TO_END for figure in figures) else GET
     shares = [figure for figure in figures if figure.rank is None]
-    return shares + select_main_percentiles(figures, stage)
+    logged_medians = [figure for figure in figures if figure.rank == "p50" and get_measure_name(figure.subject)]
+    return shares + select_main_percentiles(figures, stage) + logged_medians
 
 
 def select_main_percentiles(figures: Sequence[Figure], stage: str) -> list[Figure]:
@@ -212,6 +213,8 @@ def label_figure(key: Key, request: str = "") -> Text:
     """Return a figure's title. `request` names the request when the system under test is not the suite."""
     subject, rank = key
     name: Text = _(_TITLES[subject]) if subject in _TITLES else Untrusted(get_stage_title(subject, request))
+    if measure := get_measure_name(subject):
+        name = Untrusted(_("«{name}», según el sistema", name=measure))
     return (name, f", {rank}") if rank else name
 
 

@@ -6,7 +6,7 @@ from statistics import fmean
 
 from comun.i18n.figures import count, percent, round_share
 from comun.i18n.language import N_, _, ngettext
-from experimento.comparison.gains import Gain, Obstacle, list_detections, list_outage_times, select_exposed
+from experimento.comparison.gains import Gain, Obstacle, flag_logged, list_detections, list_outage_times, select_exposed
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
@@ -25,7 +25,7 @@ from experimento.runs.file_entries import read_entries
 from experimento.runs.models import RunPlan
 from experimento.stats.formatting import format_duration, format_roughly
 from experimento.stats.intervals import Flags
-from experimento.stats.metrics import Benefit
+from experimento.stats.metrics import Benefit, MetricKind
 from experimento.stats.requirements import Requirement
 
 _OBSTACLES = {
@@ -125,11 +125,17 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     if gain.benefit is Benefit.RECOVERY:
         before, after = map(_describe_outages, test.sides)
         return _("Tiempo sin servicio para los clientes: {before} antes y {after} después.", before=before, after=after)
+    if gain.requirement and gain.benefit is Benefit.LOGGED:
+        return _state_logged_share(test, gain.requirement)
     if gain.requirement and gain.benefit is Benefit.COUNT:
         text = gain.requirement.text
         before, after = ("; ".join(wording.format_observed(run.results[text]) for run in side) for side in test.sides)
         counted = _(gain.requirement.metric.spec.sentence)
         return _("{counted}: {before} antes y {after} después.", counted=counted, before=before, after=after)
+    return _state_exposed_share(test, gain)
+
+
+def _state_exposed_share(test: JudgedSides, gain: Gain) -> str:
     if (requirement := gain.requirement) and gain.benefit is Benefit.LATENCY:
         before, after = _format_exposed_shares(test, lambda judged: flag_within_limit(requirement, judged.measures))
         sentence = N_("Las peticiones que tardaron menos de {time} fueron {before} antes y {after} después.")
@@ -148,6 +154,17 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     else:
         sentence = N_("Durante el fallo, las peticiones servidas fueron {before} antes y {after} después.")
     return _(sentence, before=before, after=after)
+
+
+def _state_logged_share(test: JudgedSides, requirement: Requirement) -> str:
+    samples = ([flag_logged(judged, requirement) for judged in side] for side in test.sides)
+    before, after = (format_share(sum(int(good.sum()) for good in side), sum(map(len, side))) for side in samples)
+    sentence = N_("Según el propio sistema, los valores «sí» de «{name}» fueron {before} antes y {after} después.")
+    if requirement.kind is MetricKind.TIME:
+        sentence = N_(
+            "Según el propio sistema, los valores de «{name}» dentro de {time} fueron {before} antes y {after} después."
+        )
+    return _(sentence, name=requirement.subject, time=format_duration(requirement.value), before=before, after=after)
 
 
 def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:

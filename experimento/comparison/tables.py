@@ -163,7 +163,11 @@ def build_conditions_section(test: JudgedSides) -> Section:
     blocks: Document = [
         _tabulate(_("Dato"), rows),
         Section(_("Igual antes y después"), [Facts(shared)]),
-        *([Details(_("Todas las cifras"), report.build_all_figures(test.figures))] if test.has_load else []),
+        *(
+            [Details(_("Todas las cifras"), report.build_all_figures(test.figures))]
+            if test.has_load or test.figures
+            else []
+        ),
     ]
     return Section(add_fault_name(test, _("Las ejecuciones")), blocks)
 

@@ -25,6 +25,9 @@ _STAND_IN_FACTOR = 4  # more than a median's 2: a stand-in may be the slowest se
 _LEADING = {(stage, rank) for stage in CLIENT_STAGES for rank in ("p50", USUAL_TAIL)}
 
 RANKS = {name: share for name, share in PERCENTILES.items() if share < 1000}  # a maximum has no interval
+_LOGGED = "measure."  # precedes the name of a `[[measure]]` in a figure's subject
+_LOGGED_RANKS = {name: RANKS[name] for name in ("p50", "p95", "p99")}
+_YES = ".yes"  # follows that name if its values are a yes or a no
 
 
 class Change(Enum):
@@ -47,7 +50,7 @@ class Change(Enum):
         if interval.low <= 0 <= interval.high:  # an unbounded interval is no evidence of equality
             return cls.NONE if isfinite(interval.low) and isfinite(interval.high) else cls.UNKNOWN
         has_risen = interval.low > 0
-        successes = has_risen if subject == "service" else not has_risen
+        successes = has_risen if subject == "service" or subject.endswith(_YES) else not has_risen
         return cls.SHIFTED if subject == "reported" else cls.BETTER if successes else cls.WORSE
 
 
@@ -93,10 +96,14 @@ def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
     return [replace(figure, request=after.request) for figure in figures]
 
 
+def list_usual_ranks(stage: str) -> Mapping[str, int]:
+    return _LOGGED_RANKS if get_measure_name(stage) else RANKS
+
+
 def _choose_ranks(stage: str, before: Floats, after: Floats) -> Mapping[str, int]:
     """Return the percentiles to compare: RANKS, and the one that stands in for an infinite p99."""
     if stage not in CLIENT_STAGES:
-        return RANKS
+        return list_usual_ranks(stage)
     first, second = measure_ranks(before), measure_ranks(after)
     tail_rank = choose_tail_rank({rank: (first[rank], second[rank]) for rank in ALL_RANKS})
     return {rank: share for rank, share in ALL_RANKS.items() if rank in RANKS or rank == tail_rank}
@@ -122,12 +129,12 @@ def find_undecided(figures: Sequence[Figure]) -> list[Figure]:
     stand_ins = find_stand_ins(figures)
 
     def is_important(figure: Figure) -> bool:
-        if figure.subject == "service":
+        if figure.subject == "service" or figure.subject.endswith(_YES):
             return True
         lower, higher = sorted((figure.before, figure.after))
         if figure in stand_ins and higher > _STAND_IN_FACTOR * lower:
             return True
-        if (figure.subject, figure.rank) not in _LEADING:
+        if (figure.subject, figure.rank) not in _LEADING and not get_measure_name(figure.subject):
             return False
         return isfinite(lower) != isfinite(higher) or (figure.rank == "p50" and higher > 2 * lower)
 
@@ -195,11 +202,18 @@ def extract_columns(run: Measures) -> tuple[dict[str, Flags], dict[str, Floats]]
     shares = {} if run.is_unjudged else {"service": run.served}
     if not run.request:  # only the suite has a receptor
         shares["reported"] = run.available[run.answered]
+    shares |= {f"{_LOGGED}{name}{_YES}": answers for name, answers in run.logged_answers.items()}
     times = {stage: np.where(np.isnan(times), inf, times) for stage, times in run.stages.items()}
+    times |= {f"{_LOGGED}{name}": values for name, values in run.logged_times.items()}
     return (
         {name: flags for name, flags in shares.items() if len(flags)},
         {stage: values for stage, values in times.items() if np.isfinite(values).any()},
     )
+
+
+def get_measure_name(subject: str) -> str:
+    """Return the name of the `[[measure]]` that a figure is about; "" if it is about the requests."""
+    return subject.removeprefix(_LOGGED).removesuffix(_YES) if subject.startswith(_LOGGED) else ""
 
 
 def _compare_figure(subject: str, rank: str | None, before: FigureEstimate, after: FigureEstimate) -> Figure:

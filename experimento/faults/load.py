@@ -4,25 +4,20 @@ import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from datetime import datetime
 from functools import cached_property
 from pathlib import Path
-from typing import cast
 
 from comun import files
-from comun.clock import Clock
 from comun.config.durations import spoken
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.faults.inject.injections import has_records, start_load
 from experimento.faults.live_requests import LiveRequests
 from experimento.faults.plan import ExperimentPlan
-from experimento.faults.target import ApplicationTarget, Target, require_application
+from experimento.faults.target import Target, require_application
 from experimento.processes.waiting import wait_until
 from experimento.runs import detection, records
-from experimento.runs.models import RunPlan
-from experimento.supervision import provenance
-from experimento.system.own_files import digest_files, leave_out_written
+from experimento.workload.without_load import UnloadedRun
 
 _SETUP_TIMEOUT = 120.0  # seconds for the load to import its libraries and create its run
 _START_TIMEOUT = 90.0  # further seconds for its first record, of which its witnesses may take 60
@@ -126,37 +121,17 @@ class Load:
 class NoLoad(Load):
     """The run of a file without `[put]`. It has no requests, and so no `load` that would create it."""
 
-    _target: ApplicationTarget
-    _is_open = False
+    _run: UnloadedRun | None = None  # while it is open
 
     @property
     def is_running(self) -> bool:
-        return self._is_open
+        return self._run is not None
 
     def open_run(self, requirements: Sequence[str], out: Path) -> None:
         """Create a run below `out`. It counts as interrupted until it is finished. Raises SuiteError or OSError."""
         system = require_application(self._target).system
-        settings = self._target.settings
-        folder = records.make_folder(out, "faults", datetime.now().astimezone())
-        plan: RunPlan = {
-            "version": records.VERSION,
-            "no_load": True,
-            "experiment": system.tables.name,
-            **cast("RunPlan", system.describe_hypothesis()),
-            "system_options": system.list_options(),
-            "hops": [],
-            "requirements": list(requirements),
-            "made_with": provenance.describe_load_generator(),
-            "experiment_file": system.list_entries(settings.var_dir),
-            "system_files": digest_files(system, settings),
-            "started": Clock().now(),
-            "evidence": False,
-            "interrupted": True,
-        }
-        files.replace(folder / records.RECORDS, "")
-        records.write_document(folder / records.PLAN, plan)
-        files.replace(self._pointer, str(folder), errors="surrogateescape")
-        self._is_open = True
+        self._run = UnloadedRun(system, self._target.settings, requirements, out, "faults")
+        files.replace(self._pointer, str(self._run.folder), errors="surrogateescape")
 
     def wait_for_start(self) -> Path:
         return self.folder
@@ -165,12 +140,14 @@ class NoLoad(Load):
         """There are no requests to wait for."""
 
     def finish(self) -> None:
-        self._is_open = False
-        plan = records.read_plan(self.folder)
-        current_files = digest_files(self._target.system, self._target.settings)
-        plan["system_files"] = leave_out_written(plan["system_files"], current_files)
-        records.write_document(self.folder / records.PLAN, {**plan, "ended": Clock().now(), "interrupted": False})
+        run, self._run = self._run, None
+        if run:
+            run.finish()
         (self.folder / detection.STOP).unlink(missing_ok=True)
+
+    def kill(self) -> None:
+        if self._run:
+            self._run.close()
 
 
 @contextmanager

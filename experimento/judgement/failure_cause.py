@@ -93,7 +93,7 @@ def _choose_requirement(requirements: Sequence[Requirement], summary: Summary) -
 
 
 def _explain_requirement(run: Run, measures: Measures, requirement: Requirement, summary: Summary) -> str:
-    if requirement.of_monitor or requirement.of_outage:
+    if requirement.of_outage or not requirement.needs_requests:
         reason = next(result["reason"] for result in summary["requirements"] if result["text"] == requirement.text)
         record = run.detection if requirement.metric in (Metric.MISSES, Metric.DETECTION) else None
         silence = explain_silence(record, record.failures) if record else ""

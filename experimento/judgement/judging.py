@@ -35,6 +35,7 @@ from experimento.judgement.explanation import (
     explain_renewals,
 )
 from experimento.judgement.fault_signs import advise_confirmation, flag_timed, list_signs
+from experimento.judgement.logged_values import judge_logged_values
 from experimento.judgement.masking import (
     InjectionTimes,
     Masking,
@@ -166,6 +167,8 @@ def _judge_requirement(evidence: RunEvidence, requirement: Requirement) -> Item:
             return _judge_sample(evidence, requirement, partial(_judge_masked, signs=signs))
         case Metric.GET | Metric.HOP | Metric.END_TO_END:
             return _judge_sample(evidence, requirement, _judge_percentile)
+        case Metric.LOGGED_TIME | Metric.LOGGED_SHARE:
+            return judge_logged_values(evidence.run, requirement, evidence.assumption)
         case Metric.FAILED:
             return _judge_failed(evidence, requirement)
         case (

@@ -1,6 +1,6 @@
 """A run as NumPy columns: whether each intended request was served, and its latency at each stage."""
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 from numpy.typing import NDArray
@@ -9,6 +9,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import _, ngettext
 from comun.messages import Status
 from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.logged_values import LoggedMeasure
 from experimento.runs.models import RunPlan
 from experimento.runs.records import RequestOutcome
 from experimento.runs.run_folder import Run
@@ -38,6 +39,9 @@ class Measures:
     request: str = ""  # the request's description, for systems other than the suite
     is_unjudged: bool = False  # no request has a known result, so `served` is no measurement
     end_margin: Floats | None = None  # if witnesses timed the work, how much earlier each request may have ended
+    # The certain values of each `[[measure]]`, in order of arrival. They are not tied to the requests.
+    logged_times: dict[str, Floats] = field(default_factory=dict)
+    logged_answers: dict[str, Flags] = field(default_factory=dict)
 
 
 def compute_time_weights(intended: NDArray[np.int64]) -> Floats:
@@ -82,6 +86,18 @@ def compute_hop_medians(measures: Measures) -> dict[str, int]:
     return {hop: int(np.median(times)) for hop, times in known_times.items() if len(times)}
 
 
+def flag_certain_values(measure: LoggedMeasure) -> Flags:
+    """Flag the entries of a `[[measure]]` that are readable, whole and certainly of the run."""
+    certain = ~np.isnan(np.array(measure["values"], float))
+    for positions in measure["doubtful"].values():
+        certain[positions] = False
+    return certain
+
+
+def select_certain_values(measure: LoggedMeasure) -> Floats:
+    return np.array(measure["values"], float)[flag_certain_values(measure)]
+
+
 def measure_run(run: Run) -> Measures:
     """Join records and trails by id."""
     rows = run.counted
@@ -122,6 +138,10 @@ def measure_run(run: Run) -> Measures:
         answered=answered,
         available=accepted & (status == Status.AVAILABLE),
         stages=stages,
+        logged_times={name: select_certain_values(each) for name, each in run.logged.items() if each["unit"]},
+        logged_answers={
+            name: select_certain_values(each) == 1 for name, each in run.logged.items() if not each["unit"]
+        },
         request=run.plan.get("request") or "",
         end_margin=end_margin,
     )

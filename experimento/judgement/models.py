@@ -373,6 +373,22 @@ class ValueCounts(TypedDict):
     rows: list[ValueRow]
 
 
+class LoggedFigures(TypedDict):
+    """The values that the system recorded for one `[[measure]]`."""
+
+    name: str
+    is_time: bool  # otherwise each value is a yes or a no
+    source: str  # as in `LoggedMeasure`
+    source_name: str
+    watched: int
+    count: int  # of the certain values, which are those of the figures
+    unknown: int  # entries that are unreadable, or that may not be of the run
+    doubts: list[str]
+    percentiles: NotRequired[dict[str, float]]  # of times; absent without any
+    yes: NotRequired[int]  # likewise
+    points: list[list[float]]  # of the chart: seconds since the reading began, and a time or a stretch's share of yes
+
+
 class Summary(TypedDict):
     """`summary.json`: the verdict on a run and every figure behind it."""
 
@@ -404,3 +420,4 @@ class Summary(TypedDict):
     fault_signs: NotRequired[list[str]]  # what showed a user's `inject`, if no key confirmed it; empty: nothing did
     incidents: NotRequired[Incidents]  # absent if there were none
     count_by: NotRequired[ValueCounts]  # absent unless the experiment file has that key
+    measures: NotRequired[list[LoggedFigures]]  # absent unless the experiment file has a `[[measure]]`

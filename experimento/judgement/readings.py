@@ -22,7 +22,7 @@ from experimento.runs.run_folder import Run
 from experimento.stats.verdict import Verdict
 
 _MOST_CONDITIONS = 3  # that the advice lists
-_ADVICE_ON_LINES: Mapping[LineDoubt, str] = {
+ADVICE_ON_LINES: Mapping[LineDoubt, str] = {
     "recurring": N_(
         "hay ids que vuelven sin alarma propia ({n}). Si son fallos nuevos, como tras un reinicio, escriba "
         'lasts = "1s" en [[fault]]; si es el mismo fallo, un «lasts» mayor que el tiempo entre sus líneas'
@@ -80,7 +80,7 @@ def list_other_readings(run: Run) -> list[OtherReading]:
         failed = replace(fail_marked_requests(run), observations=observations)
         readings.append(OtherReading(failed, advise_on_marks(run)))
     for doubt, other in others.items():
-        advice = _(_ADVICE_ON_LINES[doubt], source=clean(other["source"]), n=count(other["entries"]))
+        advice = _(ADVICE_ON_LINES[doubt], source=clean(other["source"]), n=count(other["entries"]))
         readings.append(OtherReading(replace(run, observations=other["observations"]), advice))
     return readings
 

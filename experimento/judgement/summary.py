@@ -48,6 +48,7 @@ from experimento.judgement.fault_signs import (
 )
 from experimento.judgement.incidents import CALL_CENTER, find_incidents
 from experimento.judgement.judging import judge_requirements
+from experimento.judgement.logged_values import summarize_logged_values
 from experimento.judgement.masking import (
     count_noticed_faults,
     estimate_masked_share,
@@ -147,6 +148,8 @@ def summarize(run: Run, requirements: Sequence[Requirement]) -> Summary:
     _add_notes(summary, facts)
     _add_fault_figures(summary, facts)
     _add_incidents(summary, facts)
+    if run.logged:
+        summary["measures"] = list(map(summarize_logged_values, run.logged.values()))
     if cause := explain_failure(run, assume_earliest_ends(run, facts.measures), requirements, summary):
         summary["cause"] = cause
     drop_unmeasured_figures(summary, run, facts.measures)

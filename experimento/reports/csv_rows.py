@@ -9,6 +9,7 @@ from comun.text import csv_cell
 from experimento.judgement import wording
 from experimento.judgement.models import Summary
 from experimento.reports.detection import iter_csv_sections
+from experimento.reports.logged_values import iter_measure_csv_sections
 from experimento.reports.value_counts import iter_value_csv_sections
 from experimento.runs.run_folder import ENDS, FINDINGS
 
@@ -41,7 +42,8 @@ def render_csv(summary: Summary) -> str:
         writer.writerows(_to_csv_rows("requirement", item["text"], figures))
     if not summary["run"]["plan"].get("no_load"):
         writer.writerows(_iter_request_rows(summary))
-    for section in (*iter_csv_sections(summary), *iter_value_csv_sections(summary.get("count_by"))):
+    value_counts = iter_value_csv_sections(summary.get("count_by"))
+    for section in (*iter_csv_sections(summary), *value_counts, *iter_measure_csv_sections(summary)):
         writer.writerows(_to_csv_rows(*section))
     return out.getvalue()
 

@@ -42,7 +42,7 @@ def read_requirements(run: Run) -> tuple[Requirement, ...]:
     """
     if texts := run.plan.get("requirements"):
         hops = (*run.hops, *run.plan.get("declared_hops", ()))
-        return tuple(parse_requirement(text, hops, strict=False) for text in texts)
+        return tuple(parse_requirement(text, hops, run.plan.get("measures", {}), strict=False) for text in texts)
     return tuple(
         default
         for default in get_default_requirements()

@@ -1,11 +1,14 @@
 """Lay out the charts that templates/plots.html draws as SVG. Positions are percentages, so a chart fits any width."""
 
+from collections.abc import Sequence
 from math import floor, log10
 from typing import Any, NamedTuple
 
+from comun.i18n.figures import percent
 from comun.i18n.language import _
 from experimento.judgement.detection import read_detection
-from experimento.judgement.models import Summary
+from experimento.judgement.models import LoggedFigures, RequirementResult, Summary
+from experimento.judgement.wording import format_setting
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric, MetricKind
 
@@ -68,6 +71,46 @@ def build_detection_plot(summary: Summary, longest: float = 0.0) -> dict[str, An
                 title=entry.cause or _describe_delay(entry.detection),
             )
             for number, entry in enumerate(repetitions, 1)
+        ],
+    }
+
+
+def build_value_plot(
+    figures: LoggedFigures, results: Sequence[RequirementResult], longest: float = 0.0
+) -> dict[str, Any] | None:
+    """Return a measure's values over time, against the limits of its requirements; None if it has no value.
+
+    An axis of times reaches at least to `longest` microseconds, so that two charts can share it.
+    """
+    if not (points := figures["points"]):
+        return None
+    is_time = figures["is_time"]
+    own_results = [item for item in results if item["subject"] == figures["name"]]
+    limits = [(item["limit"] or item["target"], item["text"]) for item in own_results]
+    seconds = max(figures["watched"] / 1e6, points[-1][0], 0.1)
+    format_value = format_duration if is_time else percent
+    top = max(1.0, longest, *(value for _at, value in points), *(limit for limit, _text in limits)) if is_time else 1.0
+    high = 1.15 * top  # leaves room for the text of a limit
+
+    def is_beyond(value: float) -> bool:
+        return any(value > limit if is_time else value < limit for limit, _text in limits)
+
+    ticks = choose_ticks(high if is_time else top)
+    return {
+        "is_time": is_time,
+        "is_sample": len(points) < figures["count"],
+        "x_title": _("segundos desde que empezó la lectura"),
+        "x": [(scale_to_axis(tick, seconds), format_setting(tick)) for tick in choose_ticks(seconds)],
+        "y": [(100 - scale_to_axis(tick, high), format_value(tick) if tick else "0") for tick in ticks],
+        "limits": [(100 - scale_to_axis(limit, high), text) for limit, text in limits],
+        "points": [
+            _Point(
+                x=scale_to_axis(at, seconds),
+                y=100 - scale_to_axis(value, high),
+                style="late" if is_beyond(value) else "seen",
+                title=format_value(value),
+            )
+            for at, value in points
         ],
     }
 

@@ -7,6 +7,7 @@ from comun.i18n.language import N_, _
 from experimento.judgement import wording
 from experimento.judgement.detection import read_detection
 from experimento.judgement.explanation import explain_added_answers, explain_possible_rise
+from experimento.judgement.logged_values import is_logged_result
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.judgement.wording import describe_served_counts
 from experimento.output.document import Item, Marked, Styled, Text, Tone, Untrusted
@@ -24,7 +25,7 @@ def spell_requirement(requirement: Requirement) -> str:
     """Return a requirement in words: `service>=99%` is "At least 99 % of the requests are served"."""
     if requirement.kind in (MetricKind.SHARE, MetricKind.TIME):
         values = {"share": percent(requirement.share), "time": format_duration(requirement.value)}
-        return _(requirement.metric.spec.sentence, **values, hop=requirement.subject)
+        return _(requirement.metric.spec.sentence, **values, hop=requirement.subject, name=requirement.subject)
     counted = _(requirement.metric.spec.sentence)
     if requirement.kind is MetricKind.RATIO:
         return _("{counted}: como mucho {limit}", counted=counted, limit=percent(requirement.value))
@@ -39,7 +40,7 @@ def spell_requirement(requirement: Requirement) -> str:
 def build_requirement_item(item: RequirementResult, summary: Summary) -> Item:
     """Return a requirement as a line of a checklist: its verdict, and under it the reason and what it assumes."""
     sentences = _format_reason(item["reason"], summary)
-    may_quote_program = find_metric(item["subject"]).of_monitor
+    may_quote_program = find_metric(item["subject"]).of_monitor or is_logged_result(item, summary)
     reason = Untrusted(sentences, MAX_MESSAGE_LENGTH) if may_quote_program else sentences
     return _build_item(item, [reason, *filter(None, [wording.explain_assumption(item)])])
 

@@ -49,6 +49,7 @@ from experimento.reports.detection import (
     describe_reliability,
     list_detection_rows,
 )
+from experimento.reports.logged_values import build_measure_sections
 from experimento.reports.provenance import (
     build_edit_section,
     build_hypothesis,
@@ -82,7 +83,8 @@ def build_document(summary: Summary, *, for_terminal: bool = False) -> Document:
     provenance_rows = list_provenance_rows(summary["run"])
     provenance = Section(_("Con qué se hizo"), [Facts([(title, _quote(text)) for title, text in provenance_rows])])
     if summary["run"]["plan"].get("no_load"):
-        return [*opening, _build_detection(summary), provenance, OnPage([], [_build_warnings(summary)])]
+        sections = [_build_detection(summary), *build_measure_sections(summary), provenance]
+        return [*opening, *sections, OnPage([], [_build_warnings(summary)])]
     findings = finding_texts.list_finding_items(finding_texts.get_run_findings(summary))
     sums = _describe_accounting(summary)
     availability = run_page.build_availability(
@@ -92,6 +94,7 @@ def build_document(summary: Summary, *, for_terminal: bool = False) -> Document:
         *opening,
         Section(_("Causas y remedios"), [Bullets(findings)]),
         _build_detection(summary),
+        *build_measure_sections(summary),
         OnPage(availability, [Paragraph([*sums, *_describe_availability(summary)])]),
         *build_value_section(summary.get("count_by")),
         _build_timeline(summary),

@@ -15,7 +15,7 @@ from experimento.runs.models import FileEntry, Provenance, RunPlan
 
 COMMAND_KEYS = frozenset(
     (
-        *("put.command", "put.prepare", "witness.command", "monitor.command"),
+        *("put.command", "put.prepare", "witness.command", "monitor.command", "measure.command"),
         *("process.start", "process.stop", "process.kill", "process.exec"),
         *("fault.inject", "fault.undo", "fault.confirm_command", "fault.command"),
     )

@@ -131,6 +131,7 @@ class RunPlan(TypedDict, total=False):
     # The criteria.
     hypothesis: Text  # the author's own words; no verdict depends on them
     requirements: list[Text]
+    measures: dict[Text, Text]  # the unit of each `[[measure]]` by its name; "" for a yes or a no
     deadline: Number  # seconds
     is_deadline_default: bool  # the user could have set it, and did not
     outage: Text | None  # the longest outage that the user declared

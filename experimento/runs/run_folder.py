@@ -18,6 +18,7 @@ from experimento.runs.events import Event
 from experimento.runs.fault_record import FaultRecord, build_fault_record
 from experimento.runs.file_entries import mask_stored_request
 from experimento.runs.latency import HOPS
+from experimento.runs.logged_values import LoggedMeasure, read_logged_values
 from experimento.runs.models import End, FaultTimes, FindingKind, Reconciliation, RunPlan
 from experimento.runs.records import Record
 from experimento.runs.request_faults import RequestFaults, read_request_faults
@@ -47,6 +48,7 @@ class Run:
     ends: Mapping[str, EndBounds] = field(default_factory=dict)  # of the work that witnesses have timed
     signs: Sequence[Sign] | None = None  # None: none were looked for
     request_faults: RequestFaults | None = None  # None: a system's own faults were not counted by request
+    logged: Mapping[str, LoggedMeasure] = field(default_factory=dict)  # by the name of each `[[measure]]`
     detection: FaultRecord | None = field(init=False, repr=False, compare=False)  # the `observations`, typed
 
     def __post_init__(self) -> None:
@@ -152,7 +154,7 @@ def read_run(path: Path) -> Run:
     signs = detection.read_signs(folder)
     return Run(
         folder.name, requests, run_trails, reconciliation, plan, *observed, injections, fault_times, ends, signs,
-        request_faults=read_request_faults(folder),
+        request_faults=read_request_faults(folder), logged=read_logged_values(folder),
     )  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Recognise lines that arrive together, as a command's history does. Times are microseconds."""
+"""Recognise lines that arrive together, as a command's history or a buffer's content does. Times are microseconds."""
 
 from collections.abc import Sequence
 from itertools import groupby
@@ -6,6 +6,10 @@ from typing import NamedTuple
 
 BLOCK_GAP = 20_000  # the most between two lines of one block
 BLOCK_SILENCE = 250_000  # the least before a block
+SMALLEST_BUFFER = 4_096  # bytes
+# The usual sizes of a buffer, and by how much a block may fall short. Python 3.14 fills its own in pieces of 8 KiB.
+_BUFFERS = {SMALLEST_BUFFER: 0, 8_192: 0, 131_072: 8_192}
+_STRAY_LINES = 4  # that an unbuffered stream may add to a block, such as those of stderr
 
 
 class Arrival(NamedTuple):
@@ -41,3 +45,14 @@ def find_first_block(lines: Sequence[Arrival], *, is_followed: bool) -> list[Arr
 
 def _is_one_entry(lines: Sequence[Arrival]) -> bool:
     return len(lines) == 1 or (bool(lines[0].id) and len({line.id for line in lines}) == 1)
+
+
+def is_one_buffer(lines: Sequence[str]) -> bool:
+    """Return whether the lines of one reading have the size of a full buffer, with either line ending."""
+    lengths = [len(line.encode(errors="replace")) for line in lines]
+    longest = max(lengths) + len("\r\n")
+    return len(lines) > _STRAY_LINES and any(
+        full - shortfall - longest <= sum(lengths) + ending * len(lines) <= full + _STRAY_LINES * longest
+        for full, shortfall in _BUFFERS.items()
+        for ending in (1, 2)
+    )

@@ -61,18 +61,25 @@ def list_rows(database: str, query: str, folder: Path, *, during_load: bool) -> 
 
     `during_load` takes no lock that would stop a writer. Raises ConfigurationError or StoreUnavailable.
     """
+    return list_named_rows(database, query, folder, during_load=during_load)[1]
+
+
+def list_named_rows(database: str, query: str, folder: Path, *, during_load: bool) -> tuple[list[str], list[Row]]:
+    """Return the names of a query's columns, and its rows as `list_rows` does. A missing table has neither."""
+    columns: list[str] = []
 
     def select(connection: Any) -> list[Row]:
         from sqlalchemy import text  # noqa: PLC0415 a tenth of a second
 
-        return list(map(tuple, connection.execute(text(drop_ids(query)))))
+        result = connection.execute(text(drop_ids(query)))
+        columns[:] = result.keys()
+        return list(map(tuple, result))
 
     try:
-        if during_load:
-            return _read_consistently(database, folder, select)
-        return read_database(database, folder, select)
+        rows = _read_consistently(database, folder, select) if during_load else read_database(database, folder, select)
     except MissingTable:
-        return []
+        return [], []
+    return columns, rows
 
 
 def drop_ids(query: str) -> str:

@@ -23,6 +23,7 @@ class Source(Enum):
     ENDS = auto()  # how and when each accepted request ended, from the ledger, journals or witnesses
     FAULT = auto()  # the responses, and the time of an injected fault
     MONITOR = auto()  # what a monitor reported about a repeated fault
+    LOGGED = auto()  # the values that the system recorded for a `[[measure]]`
 
 
 class Benefit(Enum):
@@ -34,6 +35,7 @@ class Benefit(Enum):
     SHARE = auto()  # the share of good requests. If the runs have a fault, `compare` takes MASKING
     LATENCY = auto()  # the share within a requirement's limit
     COUNT = auto()  # a number of events that runs add up, such as the lost requests
+    LOGGED = auto()  # the share of a `[[measure]]`'s values that comply
 
 
 class MetricSpec(NamedTuple):
@@ -115,6 +117,22 @@ class Metric(StrEnum):
         Benefit.LATENCY,
         N_("El {share} de las peticiones termina en menos de {time}"),
     )
+    LOGGED_TIME = MetricSpec(  # a requirement has the measure's own name in place of these two codes
+        "measure.time",
+        "fallback_p95<100ms",
+        MetricKind.TIME,
+        Source.LOGGED,
+        Benefit.LOGGED,
+        N_("El {share} de los valores de «{name}» que anota el sistema queda dentro de {time}"),
+    )
+    LOGGED_SHARE = MetricSpec(
+        "measure.share",
+        "correct>=99%",
+        MetricKind.SHARE,
+        Source.LOGGED,
+        Benefit.LOGGED,
+        N_("Al menos el {share} de los valores de «{name}» que anota el sistema es «sí»"),
+    )
     MASKED = MetricSpec(
         "masked",
         "masked>=99%",
@@ -194,6 +212,11 @@ class Metric(StrEnum):
         return self.spec.kind is MetricKind.COUNT and self.spec.source is Source.RESPONSES
 
     @property
+    def has_users_name(self) -> bool:
+        """Whether requirements spell it with the name of a hop or of a `[[measure]]`."""
+        return self is Metric.HOP or self.spec.source is Source.LOGGED
+
+    @property
     def of_monitor(self) -> bool:
         return self.spec.source is Source.MONITOR
 
@@ -203,5 +226,5 @@ class Metric(StrEnum):
 
 
 def find_metric(subject: str) -> Metric:
-    """Return the metric of a stored result. Any subject that is not in the table is a hop's name."""
+    """Return the metric of a stored result. Any subject that is not in the table counts as a hop's name."""
     return next((metric for metric in Metric if metric == subject), Metric.HOP)

@@ -1,23 +1,26 @@
 """Parse requirements, written like k6 thresholds: `service>=99%`, `end_to_end_p99<500ms`, `lost==0`."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
+from types import MappingProxyType
 
 from comun.config.durations import UNITS, spoken
 from comun.errors import ConfigurationError
 from comun.i18n.figures import count, percent
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs import quantities
 from comun.installation import quote_word
 from comun.messages import DEADLINE
 from experimento.limits import LEAST_REPETITIONS
 from experimento.runs.latency import GET, HOPS
-from experimento.stats.metrics import Metric, MetricKind, find_metric
+from experimento.stats.metrics import Metric, MetricKind, Source, find_metric
 
 DEFAULT = ("service>=99%", "lost==0")
+MeasureUnits = Mapping[str, str]  # by the name of each `[[measure]]`; "" for a yes or a no
+NO_MEASURES: MeasureUnits = MappingProxyType({})
 
 _SYNTAX = re.compile(r"(?:([a-z_]+)_)??(?:p\(?([0-9.,]+)\)?|([a-z_]+))\s*(>=|<=|==|>|<)\s*([0-9.,][^<>=]*)").fullmatch
 _MAX_LENGTH = 1_000  # characters
@@ -42,10 +45,13 @@ class Requirement:
     value: float
     share: float  # of the requests that have to comply: the target, a percentile as a share, or else 1
     of_monitor: bool = False  # it is judged on the repetitions of a fault instead of on the requests
+    is_logged: bool = False  # it is judged on the values of a `[[measure]]`
 
     @property
     def metric(self) -> Metric:
         """Its row of the table. A hop keeps its name, so the percentile of a hop called `lost` is a hop's latency."""
+        if self.is_logged:
+            return Metric.LOGGED_TIME if self.kind is MetricKind.TIME else Metric.LOGGED_SHARE
         metric = find_metric(self.subject)
         is_percentile = self.kind is MetricKind.TIME and self.share < 1
         is_namesake = is_percentile != metric.is_percentile or self.of_monitor != metric.of_monitor
@@ -55,6 +61,10 @@ class Requirement:
     def needs_fault(self) -> bool:
         """Whether only a run with an injected fault can decide it."""
         return self.metric.needs_fault
+
+    @property
+    def needs_requests(self) -> bool:
+        return not (self.of_monitor or self.is_logged)
 
     @property
     def of_masking(self) -> bool:
@@ -70,15 +80,17 @@ class Requirement:
         return self.operator in "<>"
 
 
-def parse_requirement(text: str, hops: Collection[str] = HOPS, *, strict: bool = True) -> Requirement:
-    """Parse a requirement for a system with these hops. Raises ConfigurationError, which says what is allowed.
+def parse_requirement(
+    text: str, hops: Collection[str] = HOPS, measures: MeasureUnits = NO_MEASURES, *, strict: bool = True
+) -> Requirement:
+    """Parse a requirement for a system with these hops and measures. Raises ConfigurationError with what is allowed.
 
     `strict=False` is for stored text, in which `1.500` is a decimal.
     """
     try:
-        return _parse_exactly(text, hops, strict=strict)
+        return _parse_exactly(text, hops, measures, strict=strict)
     except ConfigurationError as exc:
-        if suggestion := _suggest_requirement(text, hops):
+        if suggestion := _suggest_requirement(text, hops, measures):
             example = quote_word(suggestion.text)
             message = _("{error}. Escriba, por ejemplo: {requirement}", error=str(exc), requirement=example)
             if quicker := _offer_fewer_repetitions(suggestion):
@@ -129,19 +141,20 @@ def _offer_fewer_repetitions(requirement: Requirement) -> str:
     )
 
 
-def _suggest_requirement(text: str, hops: Collection[str]) -> Requirement | None:
+def _suggest_requirement(text: str, hops: Collection[str], measures: MeasureUnits) -> Requirement | None:
     """Return the valid requirement that an invalid one probably means; None if none is close."""
     if len(text) > _MAX_LENGTH or not (match := _LOOSE_SYNTAX(_normalise(text))):
         return None
     name, operator, amount = (part.strip() for part in match.groups())
     statistic = _STATISTIC.search(name)
-    codes = {code: code for code in (*hops, *(metric.value for metric in Metric if metric is not Metric.HOP))}
+    codes = {code: code for code in (*hops, *(metric.value for metric in Metric if not metric.has_users_name))}
     codes |= {synonym: metric.value for metric in Metric for synonym in metric.spec.synonyms.split()}
+    codes |= {measure: measure for measure in measures}
     bare_name = "_".join(re.findall(r"[^\W_]+", _STATISTIC.sub(" ", name))) or (GET if statistic else "")
     if not (closest := get_close_matches(bare_name, codes, 1, 0.75)):
         return None
     code = codes[closest[0]]
-    metric = Metric.HOP if code in hops else find_metric(code)
+    metric = _find_named_metric(code, hops, measures)
     operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
     if metric.spec.kind is MetricKind.TIME:
         unit = "s" if metric.needs_fault else "ms"
@@ -161,7 +174,7 @@ def _suggest_requirement(text: str, hops: Collection[str]) -> Requirement | None
         amounts = [amount or "0"]
     for candidate in (f"{code}{sign}{value}" for sign in (operator, *operators) for value in amounts):
         with suppress(ConfigurationError):
-            return _parse_exactly(candidate, hops, strict=True)
+            return _parse_exactly(candidate, hops, measures, strict=True)
     return None
 
 
@@ -169,12 +182,12 @@ def _normalise(text: str) -> str:
     return text.strip().lower().replace("≥", ">=").replace("≤", "<=")
 
 
-def _parse_exactly(text: str, hops: Collection[str], *, strict: bool) -> Requirement:
+def _parse_exactly(text: str, hops: Collection[str], measures: MeasureUnits, *, strict: bool) -> Requirement:
     match = _SYNTAX(_normalise(text)) if len(text) <= _MAX_LENGTH else None
     if match is None:
         raise _make_error(text, _("se espera MÉTRICA OPERADOR VALOR, por ejemplo service>=99%, p99<500ms o lost==0"))
-    stage, rank, name, operator, amount = match.groups()
-    metric, subject, share = _parse_subject(text, stage, rank, name, hops)
+    _stage, _rank, _name, operator, amount = match.groups()
+    metric, subject, share = _parse_subject(text, match, hops, measures)
     kind = metric.spec.kind
     has_unit = "%" in amount if metric.spec.kind_with_unit is MetricKind.RATIO else quantities.has_unit(amount)
     if has_unit and metric.spec.kind_with_unit:
@@ -187,35 +200,47 @@ def _parse_exactly(text: str, hops: Collection[str], *, strict: bool) -> Require
     except quantities.AmbiguousQuantity as exc:
         raise _make_error(text, str(exc)) from None
     share = {MetricKind.SHARE: value, MetricKind.RATIO: round(1 - value, 12)}.get(kind, share)
-    return Requirement(" ".join(text.split()), kind, subject, operator, value, share, metric.of_monitor)
+    is_logged = metric.spec.source is Source.LOGGED
+    return Requirement(" ".join(text.split()), kind, subject, operator, value, share, metric.of_monitor, is_logged)
+
+
+def _find_named_metric(name: str, hops: Collection[str], measures: MeasureUnits) -> Metric:
+    if name in measures:
+        return Metric.LOGGED_TIME if measures[name] else Metric.LOGGED_SHARE
+    return Metric.HOP if name in hops else find_metric(name)
 
 
 def _parse_subject(
-    text: str, stage: str | None, rank: str | None, name: str | None, hops: Collection[str]
+    text: str, match: re.Match[str], hops: Collection[str], measures: MeasureUnits
 ) -> tuple[Metric, str, float]:
     """Return the metric, the name that results store, and the percentile as a share, or else 1."""
-    if stage is None and name and not find_metric(name).is_percentile:
-        return find_metric(name), name, 1.0
-    stages = [*hops, *(metric for metric in Metric if metric.is_percentile and metric is not Metric.HOP)]
+    stage, rank, name, _operator, _amount = match.groups()
+    if stage is None and name and not (metric := _find_named_metric(name, (), measures)).is_percentile:
+        return metric, name, 1.0
+    if rank is not None and stage and measures.get(stage) == "":
+        why = N_('los valores de «{name}» son «sí» o «no»; si son tiempos, añada a su [[measure]] unit = "ms"')
+        raise _make_error(text, _(why, name=stage))
+    stages = [*hops, *measures, *(metric for metric in Metric if metric.is_percentile and not metric.has_users_name)]
     if rank is not None and (subject := stage or GET) in stages:
         share = round((quantities.or_none(quantities.number, rank, strict=False) or 0.0) / 100, 9)
         if not 0 < share < 1:
             raise _make_error(text, _("el percentil va entre 0 y 100, sin incluirlos"))
-        return Metric.HOP if subject in hops else find_metric(subject), subject, share
+        return _find_named_metric(subject, hops, measures), subject, share
     if rank is None and "_".join(filter(None, (stage, name))) in stages:
         why = _("falta el percentil, que dice qué parte de los casos debe cumplir el tiempo: p95 son 95 de cada 100")
         raise _make_error(text, why)
-    known = ", ".join(_iter_known_names(hops))
+    known = ", ".join(_iter_known_names(hops, measures))
     raise _make_error(text, _("métrica desconocida; las hay {known} (y cualquier otro percentil)", known=known))
 
 
-def _iter_known_names(hops: Collection[str]) -> Iterator[str]:
+def _iter_known_names(hops: Collection[str], measures: MeasureUnits) -> Iterator[str]:
     """Yield each metric as its example writes it, such as `lost` and `detection_p95`."""
     for metric in Metric:
         if metric is Metric.HOP:
             yield from (f"{stage}_p99" for stage in (GET, *hops))
-        else:
+        elif not metric.has_users_name:
             yield re.split("[<>=]", metric.spec.example)[0]
+    yield from (f"{name}_p99" if unit else name for name, unit in measures.items())
 
 
 def _parse_value(text: str, kind: MetricKind, amount: str, strict: bool) -> float:

@@ -154,8 +154,8 @@ def _list_declared_paths(system: System) -> list[Path]:
     """Return the experiment's own files, and those that it names as output."""
     tables = system.tables
     names = [tables.env_file, tables.monitor.log if tables.monitor else ""]
-    names += [fault.log for fault in tables.fault]
-    names += [_get_local_path(table.database) for table in (*tables.fault, tables.monitor) if table]
+    names += [fault.log for fault in tables.fault] + [measure.log for measure in tables.measure]
+    names += [_get_local_path(table.database) for table in (*tables.fault, *tables.measure, tables.monitor) if table]
     names += [process.pid_file for process in tables.process]
     for witness in tables.witness:
         names += [witness.file, _get_local_path(witness.database), _get_local_path(witness.result_backend)]

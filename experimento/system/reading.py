@@ -163,6 +163,10 @@ class System:
         hypothesis = self.tables.hypothesis.strip()
         return {"hypothesis": mask(hypothesis, self.secrets)} if hypothesis else {}
 
+    def describe_measures(self) -> dict[str, dict[str, str]]:
+        """Return the `run.json` field with the unit of each measure, if the file has any."""
+        return {"measures": self.tables.measure_units} if self.tables.measure else {}
+
     def list_entries(self, var_dir: Path | None = None) -> list[FileEntry]:
         """Return the file's keys as a run stores them, without secrets. `var_dir` has the key for digests."""
         sent_values = list_sent_values(self.tables, self.folder)
@@ -198,7 +202,7 @@ class System:
 def read_system(path: Path, variable: Callable[[str], str | None], *, needs_load: bool = True) -> System:
     """Load and validate an experiment file. `variable` looks up `${NAME}`. Raises ConfigurationError.
 
-    Unless the caller `needs_load`, a file with a `[[fault]]` may lack `[put]`.
+    Unless the caller `needs_load`, a file with a `[[fault]]` or a `[[measure]]` may lack `[put]`.
     """
     return parse_system(toml_reader.read(path), path, variable, needs_load=needs_load)
 
@@ -217,8 +221,10 @@ def parse_system(text: str, path: Path, variable: Callable[[str], str | None], *
         env_path = path.resolve().parent / name
         file.stored = env_file.read(env_path)
         file.lacks_env_file = not env_path.exists()
-    is_unloaded = "put" not in file.data and ("fault" in file.data or "monitor" in file.data)
+    is_unloaded = "put" not in file.data and not file.data.keys().isdisjoint(("fault", "monitor", "measure"))
     tables = file.load(UnloadedExperiment if is_unloaded else Experiment)
+    if is_unloaded and needs_load and tables.measure:
+        raise file.make_error([((), _("falta [put]; sin esa tabla, sus [[measure]] se juzgan con «load»"))])
     if is_unloaded and needs_load:
         raise file.make_error([((), _("falta [put]; sin esa tabla, el archivo solo sirve para «faults» y «check»"))])
     file.check_body(("put", "body"), tables.put)

@@ -9,6 +9,7 @@ from comun.i18n.language import _
 from comun.installation import shell_join
 from comun.quoting import join_masked
 from experimento.exits import Exit
+from experimento.judgement.logged_values import is_logged_result
 from experimento.judgement.models import RequirementResult, Summary
 from experimento.reconciliation.told_answers import CLIENT_WITNESS
 from experimento.reports.advice import build_open_load_command
@@ -62,7 +63,8 @@ def _advise_after_failure(
     summary: Summary, order: RunSpec, options: str, words: Sequence[str], records: Sequence[Record]
 ) -> str:
     """A smaller load cannot help if no request was accepted or ended well, or if the load is not the cause."""
-    if all(item["subject"] in ("reported", "unexpected") for item in summary["requirements"] if item["refutes"]):
+    refuting = [item for item in summary["requirements"] if item["refutes"]]
+    if all(item["subject"] in ("reported", "unexpected") or is_logged_result(item, summary) for item in refuting):
         return ""
     ends = summary["accounting"]
     if ends and not order.system.is_suite and ends["unanswered"] and not (ends["available"] or ends["unavailable"]):
@@ -199,7 +201,7 @@ def _advise_open_load(summary: Summary, order: RunSpec, words: Sequence[str]) ->
 def _count_deciding_requests(item: RequirementResult, summary: Summary, order: RunSpec) -> tuple[int, int]:
     """Return the fewest requests for a new run, and the number to advise. After a flawless run they are `plan`'s."""
     total = summary["requests"]["intended"]
-    if total and item.get("spent") == 0:
+    if total and item.get("spent") == 0 and not is_logged_result(item, summary):
         wanted = [parse_requirement(item["text"], list(summary["latency"]), strict=False)]
         least, size = (count_requests_to_prove(wanted, order.model, order.outage, failures) for failures in (0, 1))
         if total < least:

@@ -44,6 +44,7 @@ from experimento.stats.requirements import Requirement
 from experimento.stats.sequential import bound_outage_requests, make_ordered_test
 from experimento.stats.verdict import count_requests_needed
 from experimento.system.evidence.interface import EvidenceSource, make_evidence, make_witness_watch
+from experimento.system.evidence.measure_watch import MeasureWatch
 from experimento.system.evidence.suite_evidence import SuiteEvidence, SuiteNotLocal
 from experimento.system.own_files import digest_files, leave_out_written
 from experimento.system.reading import System
@@ -116,7 +117,10 @@ class PreparedRun:
             if watch:
                 self._generator.on_record = watch.add_record
                 watch.start()
-            return self._execute(folder, show, make_evidence(system, self._settings, watch))
+            with closing(MeasureWatch(system, self._generator.now)) as measures:
+                result = self._execute(folder, show, make_evidence(system, self._settings, watch))
+                measures.store(folder)  # after the wait for late work, which may record values too
+            return result
 
     def _execute(self, folder: Path, show: BatchCallback | None, evidence: EvidenceSource) -> LoadResult:
         order = self._order
@@ -233,9 +237,13 @@ def run_and_report(
     with open_run(order, settings, out=out, name=name, told=told) as (run, folder):
         result = run.carry_out(folder, show)
     if not is_quiet:
-        print_report(result.summary)
-        click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
+        print_report_with_path(result.summary, folder)
     return result
+
+
+def print_report_with_path(summary: Summary, folder: Path) -> None:
+    print_report(summary)
+    click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
 
 
 @contextmanager
@@ -267,7 +275,7 @@ def warn_if_too_short(order: RunSpec) -> str:
         (
             requirement.value
             for requirement in order.requirements or get_default_requirements()
-            if requirement.kind is MetricKind.SHARE
+            if requirement.kind is MetricKind.SHARE and requirement.needs_requests
         ),
         None,
     )
@@ -334,7 +342,7 @@ def _build_initial_plan(order: RunSpec, var_dir: Path) -> RunPlan:
         plan["clock_step"] = order.clock_step
     if count_by := order.system.tables.request.count_by:
         plan["count_by"] = mask(count_by)
-    return plan | cast("RunPlan", order.system.describe_hypothesis())
+    return plan | cast("RunPlan", order.system.describe_hypothesis() | order.system.describe_measures())
 
 
 def _build_final_plan(initial_plan: RunPlan, order: RunSpec, result: LoadResult) -> RunPlan:

@@ -50,7 +50,8 @@ def plan_repeat(ctx: click.Context, wanted: Sequence[Requirement], system: Syste
     monitor = described.tables.monitor if described else None
     of_monitor = [requirement for requirement in wanted if requirement.of_monitor]
     # Requirements on the requests alone ask for a single injection, even if the file describes a monitor.
-    if not (of_monitor or ctx.params.get("repeat") or (monitor and not wanted)):
+    has_only_monitor = (monitor and not wanted) or (system and not system.has_load)
+    if not (of_monitor or ctx.params.get("repeat") or has_only_monitor):
         return None
     if system is not None and monitor is None:
         raise click.UsageError(describe_missing_monitor(system.file))

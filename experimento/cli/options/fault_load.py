@@ -17,7 +17,7 @@ from comun.inputs.quantities import spelled
 from experimento.cli.options import load as load_options
 from experimento.cli.options.common import parse_window
 from experimento.cli.options.detection import plan_repeat, plan_watch
-from experimento.cli.options.requirements import parse_requirements
+from experimento.cli.options.requirements import parse_for_system, parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, LONGEST_HOLD, Fault
 from experimento.faults.detect.detection import choose_timing
 from experimento.faults.plan import FaultLoad, RepeatPlan, compute_excused_window
@@ -27,7 +27,6 @@ from experimento.judgement.own_masking import NEEDS_ID_GROUP, NEEDS_SENT_ID
 from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
-from experimento.runs.latency import HOPS
 from experimento.runs.models import FileEntry
 from experimento.stats.formatting import format_duration
 from experimento.stats.metrics import Metric
@@ -49,7 +48,6 @@ _LONG_INTERVAL = 60.0  # seconds, assumed for that bound: only the running suite
 _MOST_SECONDS = 86_400
 _MOST_REQUESTS = 10**6
 _OF_REPEATED = ("misses==0", "false_alarms==0")  # the default requirements of a repeated fault
-_OF_REQUESTS = ("rate", "threads", "requests", "pause", "lockstep", "arrivals", "connections", "maintenance", "outage")
 _PASSED_ON = ("seed", "timeout", "settle")
 _TOO_FEW = N_("Aviso: {n} peticiones no demostrarán los requisitos aunque no falle ninguna: hacen falta unas {needed}.")
 _TOO_FEW_MASKED = N_(
@@ -72,7 +70,7 @@ def plan_load(
     """
     values = dict(ctx.params)
     arrival_option = load_options.choose_arrival_option(ctx, times_threads=True)
-    required = parse_requirements(values["texts"], system.hops if system else HOPS, with_fault=True)
+    required = parse_for_system(values["texts"], system, with_fault=True)
     if repeat := _plan_detection(ctx, faults, required, system):
         faults = _select_repeatable(faults, arrival_option, stock=stock)
         values["texts"] = values["texts"] or _OF_REPEATED
@@ -141,7 +139,9 @@ def plan_load(
     )  # fmt: skip
     if not repeat:
         counted = _estimate_counted(planned, seconds, [*windows, *_list_excused_windows(faults, load)])
-        _warn_if_too_few(counted, count_requests_to_prove(load_requirements, model, values["outage"]))
+        _warn_if_too_few(
+            counted, count_requests_to_prove(_select_of_requests(load_requirements), model, values["outage"])
+        )
     if masked and (injected := [fault for fault in faults if not fault.is_own]):
         _warn_about_masking(injected, repeat, get_rate(model), count_requests_to_prove(masked, model, values["outage"]))
     return list(faults), load
@@ -153,7 +153,7 @@ def _plan_detection(
     """Return how the monitor is watched; None for a single injection. Raises UsageError for what cannot be judged."""
     own_faults = [fault for fault in faults if fault.is_own]
     for requirement in required:
-        if system and not system.has_load and not requirement.of_monitor:
+        if system and not system.has_load and requirement.needs_requests:
             raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
         for fault in own_faults:
             if system and (why := _explain_unjudgeable(requirement, system.tables, fault.name)):
@@ -189,8 +189,7 @@ def _plan_without_load(
     ctx: click.Context, faults: Sequence[Fault], required: Sequence[Requirement], repeat: RepeatPlan | None
 ) -> tuple[list[Fault], FaultLoad]:
     """Return the faults and the plan for a file without `[put]`. Raises UsageError."""
-    for option in load_options.select_typed_options(ctx, _OF_REQUESTS):
-        raise click.UsageError(_(NEEDS_REQUESTS, requirement=f"--{option}"))
+    load_options.refuse_request_options(ctx, "outage")
     load = FaultLoad(
         seconds=ctx.params["duration"] or (_DEFAULT_WATCH if any(fault.is_own for fault in faults) else 0.0),
         repeat=repeat,
@@ -243,6 +242,11 @@ def _choose_seconds(ctx: click.Context, arrival_option: str) -> float | None:
     if (seconds := float(ctx.params["duration"])) < SHORTEST:
         raise click.UsageError(_("--duration debe ser de al menos {least}\u202fs.", least=SHORTEST))
     return seconds
+
+
+def _select_of_requests(required: Sequence[Requirement]) -> list[Requirement]:
+    """One request may make a system record many values, so no load is surely too short for a measure."""
+    return [requirement for requirement in required if requirement.needs_requests]
 
 
 def _warn_if_too_few(requests: int, needed: int, warning: str = _TOO_FEW) -> None:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 _CLOSED = ("threads", "requests", "pause", "lockstep")
 _OPEN = ("duration", "arrivals")
 _IGNORED = {"": _OPEN, "shape": ("duration",), "replay": _OPEN}  # arrival option → the options it would ignore
+_OF_REQUESTS = ("rate", *_CLOSED, "arrivals", "connections", "maintenance")
 WAYS = ("rate", "shape", "replay")  # the options that schedule arrivals
 
 arrivals = localized.option(
@@ -154,6 +155,14 @@ def build_load_model(way: str, values: Mapping[str, Any]) -> ClosedModel | OpenM
     return make_open_model(
         **schedule, duration=values["duration"], arrivals=Arrivals(values["arrivals"]), seed=values["seed"]
     )
+
+
+def refuse_request_options(ctx: click.Context, *others: str) -> None:
+    """Raise UsageError if the command line shapes the requests of a file that has none, or has one of `others`."""
+    from experimento.system.file.schema import NEEDS_REQUESTS
+
+    for option in select_typed_options(ctx, (*_OF_REQUESTS, *others)):
+        raise click.UsageError(_(NEEDS_REQUESTS, requirement=f"--{option.replace('_', '-')}"))
 
 
 def select_typed_options(ctx: click.Context, names: Iterable[str]) -> list[str]:

@@ -14,7 +14,7 @@ from experimento.output.terminal import echo
 from experimento.runs.latency import HOPS
 from experimento.stats.metrics import Metric
 from experimento.stats.outage import parse_outage
-from experimento.stats.requirements import DEFAULT, Requirement, parse_requirement
+from experimento.stats.requirements import DEFAULT, NO_MEASURES, MeasureUnits, Requirement, parse_requirement
 
 if TYPE_CHECKING:
     from experimento.system.reading import System
@@ -27,6 +27,8 @@ METRICS = N_("""\b
       end_to_end_p99<1s   latencia total; SALTO_p99 es la de un salto
       lost==0             peticiones perdidas; también duplicated, unexpected,
                           altered, unanswered e in_flight
+      NOMBRE_p95<100ms    un tiempo que anota el sistema, en un [[measure]]
+      NOMBRE>=99%         la parte de «sí» en un [[measure]] sin «unit»
 
     \b
     Medidas de un fallo inyectado («faults run»):
@@ -54,13 +56,17 @@ outage = localized.option(
 
 
 def parse_requirements(
-    texts: tuple[str, ...], hops: Collection[str] = HOPS, *, with_fault: bool = False
+    texts: tuple[str, ...],
+    hops: Collection[str] = HOPS,
+    measures: MeasureUnits = NO_MEASURES,
+    *,
+    with_fault: bool = False,
 ) -> tuple[Requirement, ...]:
-    """Parse the requirements for a system with the given hops. Raises ConfigurationError or UsageError.
+    """Parse the requirements for a system with the given hops and measures. Raises ConfigurationError or UsageError.
 
     Without a fault, those that need one are refused on the command line, and skipped in an experiment file.
     """
-    parsed = tuple(parse_requirement(text, hops) for text in texts)
+    parsed = tuple(parse_requirement(text, hops, measures) for text in texts)
     if with_fault or not (skipped := ", ".join(requirement.text for requirement in parsed if requirement.needs_fault)):
         return parsed
     message = _("{requirements}: solo se juzga con un fallo, en python -m experimento faults run", requirements=skipped)
@@ -69,6 +75,15 @@ def parse_requirements(
         raise click.UsageError(message)
     echo(_("Aviso: {warning}", warning=message), err=True)
     return tuple(requirement for requirement in parsed if not requirement.needs_fault)
+
+
+def parse_for_system(
+    texts: tuple[str, ...], system: System | None, *, with_fault: bool = False
+) -> tuple[Requirement, ...]:
+    """Parse the requirements of a system; None is the suite. Raises as `parse_requirements` does."""
+    if system is None:
+        return parse_requirements(texts, with_fault=with_fault)
+    return parse_requirements(texts, system.hops, system.tables.measure_units, with_fault=with_fault)
 
 
 def choose_test_requirements(
@@ -88,7 +103,7 @@ def choose_test_requirements(
         )
     own_text = f"service>={expected:.12g}%"
     is_edited = own_text not in DEFAULT
-    requirements = parse_requirements(texts, described.hops if described else HOPS)
+    requirements = parse_for_system(texts, described)
     if not requirements:
         return ((parse_requirement(own_text),) if is_edited else ()), expected
     if is_edited:

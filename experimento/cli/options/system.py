@@ -26,7 +26,8 @@ def _read_experiment(ctx: click.Context, _param: click.Parameter, path: Path | N
     from experimento.system.suite import make_variable_lookup
 
     is_for_faults = ctx.parent is not None and ctx.parent.info_name == "faults"
-    system = read_system(path, make_variable_lookup(Settings.load()), needs_load=not is_for_faults)
+    may_only_read = is_for_faults or ctx.info_name == "load"
+    system = read_system(path, make_variable_lookup(Settings.load()), needs_load=not may_only_read)
     ctx.default_map = {**(ctx.default_map or {}), **system.defaults()}
     return system
 

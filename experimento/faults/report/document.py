@@ -61,6 +61,7 @@ from experimento.output.document import (
 from experimento.output.terminal import render_items
 from experimento.reports import page
 from experimento.reports.detection import build_error_lists, list_detection_cells, list_measured_rows, list_method_rows
+from experimento.reports.logged_values import build_measure_sections
 from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import build_edit_section, build_hypothesis, build_tested_blocks
 from experimento.reports.requirements import explain_under_fault
@@ -265,6 +266,7 @@ def _build_fault_section(fault_run: FaultRun, *, is_single: bool) -> Section:
     blocks += _draw_charts(fault_run)[1 if has_opening else 0 :]
     blocks.append(Facts([(title, quote_whole(text)) for title, text in list_measured_rows(summary)]))
     blocks += build_error_lists(summary)
+    blocks += build_measure_sections(summary)
     blocks += build_value_section(summary.get("count_by"))
     causes = finding_texts.list_finding_items(get_diagnoses(fault_run))
     blocks.append(Section(_("Causas y remedios"), [Bullets(causes)]))
@@ -440,7 +442,7 @@ def build_progress(fault_run: FaultRun) -> Document:
     ]
     value_counts = build_value_section(fault_run.summary.get("count_by"))
     progress = Bullets([Item(format_summary_line(fault_run), details)])
-    return [progress, *build_error_lists(fault_run.summary), *value_counts]
+    return [progress, *build_error_lists(fault_run.summary), *build_measure_sections(fault_run.summary), *value_counts]
 
 
 def format_summary_line(played: FaultRun) -> str:

@@ -8,7 +8,8 @@ from experimento.faults.report.verdict_text import STATES, get_diagnoses
 from experimento.judgement.unmeasured import mark_unmeasured
 from experimento.judgement.wording import count_partly_read
 
-_OPTIONAL_FIGURES = ("masked", "own_faults", "time_without_service", "detection", "count_by")  # copied from the summary
+# These are copied from the summary.
+_OPTIONAL_FIGURES = ("masked", "own_faults", "time_without_service", "detection", "count_by", "measures")
 
 
 def serialise_fault_run(played: FaultRun) -> dict[str, Any]:

@@ -1,11 +1,13 @@
 """Open the file, command or query of a `[monitor]`, a `[[fault]]` or a `[[measure]]`, as a source of lines."""
 
 from collections import deque
+from decimal import Decimal
 from pathlib import Path
 
 from comun.errors import ConfigurationError, SuiteError
 from comun.i18n.language import _, get_text
 from comun.inputs.id_spelling import id_text
+from comun.inputs.quantities import spelled
 from comun.inputs.text_reader import MIB
 from comun.secrets import mask
 from experimento.sources import Backlog, Clock, Reading, Source
@@ -15,11 +17,13 @@ from experimento.sources.lines import strip_colours
 from experimento.sources.polling import BackgroundSource, Listing, PolledSource
 from experimento.system.file import shell
 from experimento.system.file.fault_tables import CommandFault, Monitor
+from experimento.system.file.measure_table import Measure
 
 LINE_PATIENCE = 1_000_000  # microseconds after which a line without an ending counts as whole
 _HISTORY = 16 * MIB  # bytes of an existing log that are read
 SHOWN = 160  # characters of a line or a response that a report may quote
 _PAUSE = 0.05  # seconds between two runs of a query or a command, by default
+_LogTable = CommandFault | Monitor | Measure
 _CELL_END = "\t"  # after the first column of a row
 
 
@@ -83,13 +87,14 @@ class Log:
         self._source.close()
 
 
-def open_log(table: CommandFault | Monitor, folder: Path, now: Clock, pause: float | None = None) -> Log:
+def open_log(table: _LogTable, folder: Path, now: Clock, pause: float | None = None) -> Log:
     """Start reading a table's `log`, `sql` or `command`. Raises SuiteError."""
     if table.log:
         return Log(LogFile(folder / table.log, now, _HISTORY), table.log, now)
     pause = pause or _PAUSE
     if table.sql:
-        rows = PolledSource(lambda: _list_rows(table, folder), now)
+        list_lines = _list_values if isinstance(table, Measure) else _list_rows
+        rows = PolledSource(lambda: list_lines(table, folder), now)
         return Log(BackgroundSource(rows, now, pause), _name_database(table.database), now, has_rows=True)
 
     name = mask(shell.get_program_name(table.command))
@@ -106,13 +111,13 @@ def open_log(table: CommandFault | Monitor, folder: Path, now: Clock, pause: flo
     return Log(BackgroundSource(listings, now, pause), name, now, command=table.command)
 
 
-def _require_pattern(table: CommandFault | Monitor, command: FollowedCommand) -> None:
+def _require_pattern(table: _LogTable, command: FollowedCommand) -> None:
     key = "down" if isinstance(table, Monitor) else "line"
     if not (getattr(table, key) or command.has_exited):  # the exit code is then the better message
         raise ConfigurationError(_("un «command» que no termina necesita «{key}»", key=key))
 
 
-def _list_rows(table: CommandFault | Monitor, folder: Path) -> Listing:
+def _list_rows(table: _LogTable, folder: Path) -> Listing:
     from experimento.sources.sql import list_rows  # noqa: PLC0415 only a query needs it
 
     lines = []
@@ -120,6 +125,28 @@ def _list_rows(table: CommandFault | Monitor, folder: Path) -> Listing:
         first, *others = ("" if cell is None else id_text(cell) for cell in row)
         lines.append(f"{first}{_CELL_END}{' '.join(others)}" if others else first)
     return Listing(lines)
+
+
+def _list_values(table: _LogTable, folder: Path) -> Listing:
+    """List each row's `value`, and then what tells the row from others: its `id`, or else all its cells."""
+    from experimento.sources.sql import list_named_rows  # noqa: PLC0415 only a query needs it
+
+    columns, rows = list_named_rows(table.database, table.sql, folder, during_load=True)
+    names = [name.lower() for name in columns]
+    if not names:  # the table does not exist yet
+        return Listing([])
+    if "value" not in names:
+        raise ConfigurationError(_("la consulta necesita una columna «value», como en SELECT id, ms AS value FROM …"))
+    value = names.index("value")
+    keys = slice(names.index("id"), names.index("id") + 1) if "id" in names else slice(None)
+    return Listing([f"{_spell_value(row[value])}{_CELL_END}{' '.join(map(id_text, row[keys]))}" for row in rows])
+
+
+def _spell_value(cell: object) -> str:
+    """Spell a number so that it has one reading. `1.125` might be 1125."""
+    if isinstance(cell, float | Decimal):
+        return spelled(cell)
+    return "NULL" if cell is None else id_text(cell).replace(_CELL_END, " ")
 
 
 def _name_database(address: str) -> str:

@@ -58,11 +58,12 @@ def _escape_for_regex(value: str, _before: str, _after: str) -> str:
 _ESCAPES: Mapping[tuple[str, ...], Escape] = {
     **dict.fromkeys((("put", "url"), ("app", "broker"), ("request", "known_as", "database")), escape_for_url),
     **dict.fromkeys((("setup", "url"), ("monitor", "url"), ("fault", "confirm_url")), escape_for_url),
-    **dict.fromkeys((("fault", "database"), ("monitor", "database")), escape_for_url),
-    **dict.fromkeys((("fault", "sql"), ("monitor", "sql")), _escape_for_sql),
+    **dict.fromkeys((("fault", "database"), ("monitor", "database"), ("measure", "database")), escape_for_url),
+    **dict.fromkeys((("fault", "sql"), ("monitor", "sql"), ("measure", "sql")), _escape_for_sql),
     **dict.fromkeys((("request", "text"), ("monitor", "down"), ("monitor", "up")), _escape_for_regex),
     **{("witness", key): escape_for_url for key in ("url", "database", "redis", "result_backend")},
     **dict.fromkeys((("witness", "sql"), ("request", "known_as", "sql")), _escape_for_sql),
     **dict.fromkeys((("process", "command"), ("witness", "line"), ("fault", "line")), _escape_for_regex),
+    ("measure", "line"): _escape_for_regex,
     **{("request", "id", key): _escape_for_regex for key in ("text", "like")},
 }

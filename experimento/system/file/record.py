@@ -32,7 +32,7 @@ from experimento.runs.models import FileEntry
 from experimento.system.file.schema import Experiment
 
 _LONGEST = 1_000  # characters of a value; a digest stands for the rest
-_NAMED_TABLES = ("fault", "process")  # the other repeated tables are told apart by their position
+_NAMED_TABLES = ("fault", "process", "measure")  # the other repeated tables are told apart by their position
 _SUITE = "SUITE_"  # variables that only locate the suite, which a temporary one does anew for each run
 _USUAL_STATUS = {"url": [200, 201, 202, 204], "command": [0]}
 _QUANTITY = re.compile(r"\d{1,5}(?:[.,]\d{1,3})?(?:[a-zµ/%]{1,4})?")  # a port, a count or a time

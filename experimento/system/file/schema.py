@@ -19,12 +19,13 @@ from comun.errors import ConfigurationError
 from comun.i18n.language import N_, _
 from comun.inputs.typed_file import Scalar, Table
 from comun.messages import DEADLINE
-from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.latency import END_TO_END, GET, HOPS
 from experimento.runs.records import NAME, NAME_RULE
 from experimento.stats import outage, requirements
 from experimento.system.file.accept_table import Accept, spell_effects
 from experimento.system.file.fault_tables import CommandFault, Monitor, Process
 from experimento.system.file.http_tables import PLACEHOLDER, HttpRequest, Setup
+from experimento.system.file.measure_table import Measure
 from experimento.system.file.values import (
     Address,
     Boolean,
@@ -348,7 +349,7 @@ class Require(Table):
 
 def _make_put_optional(schema: dict[str, Any]) -> None:
     schema.pop("required", None)  # only `put`, and nothing in UnloadedExperiment
-    schema["anyOf"] = [{"required": ["put"]}, {"required": ["fault", "monitor"]}]
+    schema["anyOf"] = [{"required": ["put"]}, {"required": ["fault", "monitor"]}, {"required": ["measure"]}]
 
 
 class Experiment(Table):
@@ -373,6 +374,7 @@ class Experiment(Table):
     process: tuple[Process, ...] = ()
     fault: tuple[CommandFault, ...] = ()
     monitor: Monitor | None = None
+    measure: tuple[Measure, ...] = ()
     require: Require = Require()
     accept: tuple[Accept, ...] = ()
 
@@ -386,6 +388,10 @@ class Experiment(Table):
     def own_faults(self) -> list[CommandFault]:
         """The faults that the system makes itself. Any request may draw one of them."""
         return [fault for fault in self.fault if not fault.inject]
+
+    @property
+    def measure_units(self) -> dict[str, str]:
+        return {measure.name: measure.unit for measure in self.measure}
 
     def find_fault(self, name: str) -> CommandFault:
         """Return the table of a fault that the file is known to have."""
@@ -434,12 +440,21 @@ class Experiment(Table):
             yield _("hay dos [[fault]] con el nombre «{name}»", name=duplicate)
         if any(fault.unserved for fault in self.fault) and not {"put", "monitor"} <= self.model_fields_set:
             yield _("«unserved» necesita un [put] que haga las peticiones, y un [monitor] que anote sus errores")
+        yield from self._iter_requirement_errors()
+
+    def _iter_requirement_errors(self) -> Iterator[str]:
+        """Yield an error for an invalid requirement, and for each name that hops or measures share."""
         hops = Counter(hop.title for hop in self.hop)
         if duplicate := next((hop for hop in hops if hops[hop] > 1 or hop in (GET, END_TO_END)), None):
             yield _("el salto «{hop}» necesita otro «name»", hop=duplicate)
+        names = Counter([*hops, *(HOPS if any(witness.ledger for witness in self.witness) else ())])
+        for measure in self.measure:
+            if names[measure.name]:
+                yield _("«{name}» ya es el nombre de otra medida o de un salto", name=measure.name)
+            names[measure.name] += 1
         try:
             for text in self.require.that:
-                requirements.parse_requirement(text, hops)
+                requirements.parse_requirement(text, hops, self.measure_units)
             if self.require.outage is not None:
                 outage.parse_outage(self.require.outage)
         except ConfigurationError as exc:
@@ -460,21 +475,21 @@ class Experiment(Table):
 
 
 class UnloadedExperiment(Experiment):
-    """A system that gets no requests, so that only its monitor is judged."""
+    """A system that gets no requests, so that only its monitor and its measures are judged."""
 
     put: Put = Put.model_construct()
 
     def _iter_errors(self) -> Iterator[str]:
-        if self.monitor is None:
-            yield _("falta [put]; sin peticiones solo se puede juzgar un [monitor]")
-        if not self.fault:
+        if self.monitor is None and self.fault:
+            yield _("falta [put]; sin peticiones, un [[fault]] necesita un [monitor]")
+        if self.monitor and not self.fault:
             yield _("falta [put], o un [[fault]] que el [monitor] deba detectar")
         for table in ("setup", "request", "hop", "witness"):
             if table in self.model_fields_set:
                 yield _("«{one}» necesita «{other}»", one=table, other="[put]")
         yield from super()._iter_errors()
         for text in self.require.that if "that" in self.require.model_fields_set else ():
-            if not requirements.parse_requirement(text).of_monitor:
+            if requirements.parse_requirement(text, measures=self.measure_units).needs_requests:
                 yield _(NEEDS_REQUESTS, requirement=text)
 
 
