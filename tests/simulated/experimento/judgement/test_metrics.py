@@ -20,9 +20,18 @@ from experimento.reports.requirements import spell_requirement
 from experimento.stats.metrics import Benefit, Metric, Source
 from experimento.stats.requirements import parse_requirement
 from tests.support.made_run import make_run, reconcile
+from tests.support.recording_system import make_measure
 from tests.support.students.stored import load_pair
 
 _PAIR_WITH_FAULT, _PAIR_WITH_MONITOR = 9, 7
+UNITS = {"fallback": "ms", "correct": ""}
+
+
+def add_measures(run, late_every):
+    are_good = [bool(number % late_every) for number in range(1, 400)]
+    times = make_measure("fallback", "ms", [20_000 if is_good else 200_000 for is_good in are_good])
+    answers = make_measure("correct", "", list(map(int, are_good)))
+    return replace(run, logged={"fallback": times, "correct": answers}, plan=run.plan | {"measures": UNITS})
 
 
 @cache
@@ -33,6 +42,8 @@ def make_pair(source):
     before = make_run(200, fails=lambda number: number % 50 < 10)
     before = replace(before, reconciliation=reconcile(before.trails, lost=1, duplicated=1, unexpected=1, altered=1))
     after = make_run(200, seed=2)
+    if source is Source.LOGGED:
+        before, after = (add_measures(run, late_every) for run, late_every in ((before, 3), (after, 1_000)))
     figures = compare_two_runs(measure_run(before), measure_run(after))
     return RunComparison("", [ComparedRun(before, None)], [ComparedRun(after, None)], figures)
 
@@ -51,7 +62,7 @@ def judge_pair(metric):
 def test_each_metric_is_parsed_judged_reported_and_compared(metric, language):
     example = metric.spec.example
     with use_language(language):
-        requirement = parse_requirement(example)
+        requirement = parse_requirement(example, measures=UNITS)
         test = judge_pair(metric)
         reports = {name: render(test.before[0].summary) for name, render in FORMATS.items()}
         page = render_page([test])
