@@ -85,8 +85,11 @@ def build_value_plot(
     if not (points := figures["points"]):
         return None
     is_time = figures["is_time"]
-    own_results = [item for item in results if item["subject"] == figures["name"]]
-    limits = [(item["limit"] or item["target"], item["text"]) for item in own_results]
+    texts_by_limit: dict[float, list[str]] = {}
+    for item in results:
+        if item["subject"] == figures["name"]:
+            texts_by_limit.setdefault(item["limit"] or item["target"], []).append(item["text"])
+    limits = [(limit, ", ".join(texts)) for limit, texts in texts_by_limit.items()]
     seconds = max(figures["watched"] / 1e6, points[-1][0], 0.1)
     format_value = format_duration if is_time else percent
     top = max(1.0, longest, *(value for _at, value in points), *(limit for limit, _text in limits)) if is_time else 1.0
