@@ -79,6 +79,7 @@ def judge_logged_values(run: Run, requirement: Requirement, assumption: OutageAs
 
 
 def is_logged_result(item: Item, summary: Summary) -> bool:
+    """Return whether a result is about a `[[measure]]`."""
     return any(figures["name"] == item["subject"] for figures in summary.get("measures", ()))
 
 

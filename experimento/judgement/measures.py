@@ -95,6 +95,7 @@ def flag_certain_values(measure: LoggedMeasure) -> Flags:
 
 
 def select_certain_values(measure: LoggedMeasure) -> Floats:
+    """Return the values that the figures of a `[[measure]]` count."""
     return np.array(measure["values"], float)[flag_certain_values(measure)]
 
 

@@ -242,6 +242,7 @@ def run_and_report(
 
 
 def print_report_with_path(summary: Summary, folder: Path) -> None:
+    """Print a run's report, and then where its page is."""
     print_report(summary)
     click.echo("\n" + _("Informe: {path}", path=folder / "report.html"))
 

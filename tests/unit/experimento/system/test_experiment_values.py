@@ -122,6 +122,7 @@ def test_no_value_of_any_key_raises_anything_but_a_configuration_error(load):
                 "setup": [{"url": "'http://a'"}],
                 "fault": [{"name": "'a'", "inject": "'a'", "undo": "'a'"}],
                 "monitor": {"url": "'http://a'"},
+                "measure": [{"name": "'own'", "command": "'a'"}],
                 "require": {},
                 "accept": [{"task": "'a'", "outcome": "'lost'", "reason": "'a'"}],
             }
