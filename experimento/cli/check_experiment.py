@@ -36,6 +36,7 @@ from experimento.output.terminal import echo, make_painter
 from experimento.processes.pids import find_pids
 from experimento.reports.value_counts import NO_VALUE_TITLES
 from experimento.runs.records import NoValue, Record, RequestOutcome
+from experimento.stats.requirements import parse_requirement
 from experimento.supervision import windows
 from experimento.system import suite
 from experimento.system.file.fault_tables import Process
@@ -213,7 +214,7 @@ def _check_fault_tables(system: System, settings: Settings) -> Iterator[CheckRes
 
 
 def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
-    from experimento.faults.detect import detection, own_faults  # few files need them
+    from experimento.faults.detect import detection, own_faults, request_faults  # few files need them
     from experimento.faults.target import ApplicationTarget
 
     target = ApplicationTarget(settings, system.file, system)
@@ -223,6 +224,10 @@ def _check_monitor(system: System, settings: Settings) -> Iterator[CheckResult]:
             yield from own_faults.check_logs(target, target.find_fault(name))
         except SuiteError as exc:
             yield False, f"[[fault]] {name}: {exc}"
+        for text in system.tables.require.that:
+            requirement = parse_requirement(text, system.hops, system.tables.measure_units)
+            if why := request_faults.explain_unjudgeable(requirement, system.tables, name):
+                yield None if len(system.tables.fault) > 1 else False, why  # it may be meant for another fault
     if system.tables.monitor and (not own_names or len(own_names) < len(system.tables.fault)):
         passed, message = detection.check_monitor(target)
         yield passed, f"[monitor] {message}"

@@ -188,6 +188,8 @@ def _generate_from_url(url: str, order: DiscoveryRequest, vault: Vault) -> str:
     operation = _fetch_operation(url)
     options = order.transport_options
     workers = list(_find_workers(BrokerAddress(address, options), order.file.resolve().parent))
+    if not workers:
+        echo(_('Si es un servicio HTTP sin Celery, use mejor: python -m experimento init --force --curl "curl URL"'))
     if workers and not any(worker.journals for worker in workers):
         _warn(
             _(

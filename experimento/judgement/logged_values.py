@@ -4,20 +4,20 @@ The figures count the values that are certain. "Met" must also hold if each doub
 turns out well.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from math import ceil
+from typing import Any
 
 import numpy as np
 
 from comun.config.durations import spoken
 from comun.i18n.figures import count
-from comun.i18n.language import N_, _
+from comun.i18n.language import N_, _, ngettext
 from comun.text import clean
-from experimento.judgement.detection import describe_obstacle
 from experimento.judgement.detection_verdicts import estimate_watch_seconds
 from experimento.judgement.explanation import OutageAssumption, explain_plain_failure, explain_wide_miss
 from experimento.judgement.measures import flag_certain_values
-from experimento.judgement.models import LoggedFigures, Summary
+from experimento.judgement.models import LoggedFigures
 from experimento.judgement.models import RequirementResult as Item
 from experimento.judgement.readings import ADVICE_ON_LINES, judge_both
 from experimento.judgement.requirements import COMPLIES, drop_figures, make_result
@@ -36,6 +36,14 @@ from experimento.stats.verdict import Judgement, Verdict, count_requests_needed,
 _MOST_POINTS = 450  # of a chart of times
 _MOST_GROUPS = 60  # of a chart of shares
 _MARGIN = 1.2  # of the requests that would decide, since the next run's values will differ
+_NOT_TIMES = N_(
+    "hay valores que no son un tiempo ({n}), como «{quote}», y pueden ser los peores: haga que el grupo «value» tome "
+    "un número, y exclúyalos solo si no miden nada"
+)
+_NOT_ANSWERS = N_(
+    "hay valores que no son true, 1, sí, false, 0 ni no ({n}), como «{quote}»: anótelos así o, si son tiempos, añada "
+    'unit = "ms"'
+)
 _ADVICE_ON_ENTRIES: dict[EntryDoubt, str] = {
     "history": ADVICE_ON_LINES["history"],
     "returned": ADVICE_ON_LINES["returned"],
@@ -44,6 +52,7 @@ _ADVICE_ON_ENTRIES: dict[EntryDoubt, str] = {
         "escriba cada línea al momento (PYTHONUNBUFFERED=1)"
     ),
     "unfinished": N_("la última línea de «{source}» no termina, y su valor puede estar cortado"),
+    "changed": N_("hay filas de «{source}» que cambiaron o desaparecieron ({n}): seleccione también su «id»"),
 }
 
 
@@ -78,7 +87,7 @@ def judge_logged_values(run: Run, requirement: Requirement, assumption: OutageAs
     return judge_both(item, judge(_assume_doubts(measure, requirement, values, are_good=is_refuted)), doubts)
 
 
-def is_logged_result(item: Item, summary: Summary) -> bool:
+def is_logged_result(item: Item, summary: Mapping[str, Any]) -> bool:
     """Return whether a result is about a `[[measure]]`."""
     return any(figures["name"] == item["subject"] for figures in summary.get("measures", ()))
 
@@ -140,7 +149,12 @@ def _iter_grounds(judgement: Judgement, target: float) -> Iterator[str]:
     if estimate.effect > 1 and judgement.verdict is Verdict.INCONCLUSIVE:
         yield _("los que incumplen llegan en grupos: la muestra equivale a unos {n} sueltos", n=count(estimate.worth))
     if judgement.groups:
-        yield _("supone que los valores seguidos que incumplen nunca pasan de {n}", n=count(judgement.groups))
+        yield ngettext(
+            "supone que nunca incumplen dos valores seguidos",
+            "supone que nunca incumplen más de {n} valores seguidos",
+            judgement.groups,
+            n=count(judgement.groups),
+        )
 
 
 def _count_deciding_values(judgement: Judgement, target: float) -> int:
@@ -184,11 +198,11 @@ def iter_doubts(measure: LoggedMeasure) -> Iterator[str]:
     if not (measure["values"] or measure["gaps"]):
         yield _explain_lack_of_values(measure)
     for detail in dict.fromkeys(gap["detail"] for gap in measure["gaps"]):
-        yield f"«{source}»: {describe_obstacle({'code': 'gap', 'detail': detail})}"
+        yield _("pudieron perderse valores de «{source}»: {why}", source=source, why=clean(detail, MAX_MESSAGE_LENGTH))
+    if measure["gaps"]:
+        yield _("la fuente debe conservar sus entradas durante la ejecución: añádalas con >>, y no use LIMIT ni tail")
     if unreadable := measure["values"].count(None):
-        sentence = N_('hay valores que no son ni «sí» ni «no» ({n}), como «{quote}»: si son tiempos, añada unit = "ms"')
-        if measure["unit"]:
-            sentence = N_("hay valores que no son un tiempo ({n}), como «{quote}»: exclúyalos en «line» o en «sql»")
+        sentence = _NOT_TIMES if measure["unit"] else _NOT_ANSWERS
         yield _(sentence, n=count(unreadable), quote=clean(measure["unreadable_text"]))
     if ambiguous := len(measure["ambiguous"]):
         yield _(

@@ -172,8 +172,8 @@ def describe_own_faults(counts: OwnFaultCounts) -> str:
     """Return a text such as "412 faults in 380 requests; 3 reached a client"."""
     if "met" not in counts:
         return _(
-            "fallos: {faults}; peticiones sin servir: {n} de {total}",
-            faults=count(counts["faults"]),
+            "{faults}; peticiones sin servir: {n} de {total}",
+            faults=ngettext("{n} fallo", "{n} fallos", counts["faults"], n=count(counts["faults"])),
             n=count(counts["unserved"]),
             total=count(counts["requests"]),
         )

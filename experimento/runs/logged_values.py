@@ -18,7 +18,7 @@ MOST_VALUES = 4_000_000  # of one run; their file then stays below `files.STORED
 THOUSAND = 1_000  # `1,250` is so many times greater if its comma groups digits
 
 # Why an entry may not be of the run, or not whole. "history" and "returned" are those of `LineDoubt`.
-EntryDoubt = Literal["history", "returned", "buffered", "unfinished"]
+EntryDoubt = Literal["history", "returned", "buffered", "unfinished", "changed"]
 
 
 class LoggedMeasure(TypedDict):

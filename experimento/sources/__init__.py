@@ -46,6 +46,7 @@ class Reading(NamedTuple):
     problem: str = ""  # why the source cannot be read now
     is_missing: bool = False  # the problem is only that its file does not exist, so it is empty
     is_behind: bool = False  # more has been written than one reading takes
+    dropped: Sequence[str] = ()  # entries of the previous listing that this one lacks
 
 
 class Flood(ConfigurationError):

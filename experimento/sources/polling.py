@@ -71,11 +71,13 @@ class PolledSource:
             self._uniform_since = None
         new_texts = _list_appended(self._previous_texts, listing.entries) if listing.is_tail else None
         returned = Counter[str]()
+        lost = Counter[str]()
         if new_texts is None and counts != self._previous:
             gained = counts - self._previous
             returned = gained & self._dropped
             self._dropped -= returned
-            self._dropped += self._previous - counts
+            lost = self._previous - counts
+            self._dropped += lost
             new_texts = _list_last(listing.entries, gained)
         new_texts = new_texts or []
         self._previous = counts
@@ -95,7 +97,7 @@ class PolledSource:
                 self._dropped[waiting.text] += 1
             last_line = Entry(listing.unfinished, since, now, may_be_old=listing.unfinished in self._dropped)
             self._unfinished = last_line if listing.unfinished else None
-        return Reading(started, entries, gaps, self._get_unfinished())
+        return Reading(started, entries, gaps, self._get_unfinished(), dropped=list(lost.elements()))
 
     def _get_unfinished(self) -> Entry | None:
         return None if self._unfinished is self._earlier_line else self._unfinished
@@ -144,11 +146,13 @@ class BackgroundSource:
             self._thread.start()
         entries: list[Entry] = []
         gaps: list[Gap] = []
+        dropped: list[str] = []
         while self._readings:
             self._latest = self._readings.popleft()
             entries += self._latest.entries
             gaps += self._latest.gaps
-        return self._latest._replace(entries=entries, gaps=gaps)
+            dropped += self._latest.dropped
+        return self._latest._replace(entries=entries, gaps=gaps, dropped=dropped)
 
     def close(self) -> None:
         self._stopping.set()

@@ -9,10 +9,13 @@ from typing import NamedTuple
 from comun.checks import LATEST
 from comun.inputs import quantities
 
+UNITS = {"ns": 0.001, **quantities.MICROSECONDS}  # in microseconds
+_ANSWERS = {"ok": 1, "t": 1, "1.0": 1, "fail": 0, "f": 0, "0.0": 0}  # besides those that a user may type
 _WRAPPING = " \t\"'`()[]{}"  # and the punctuation after a value, which `\S+` takes too
 _PLAIN = re.compile(r"[0-9]{1,15}(?:\.[0-9]{1,30})?").fullmatch
 _AMOUNT = re.compile(r"(?P<number>.*?[0-9]) ?(?P<unit>[^\W\d]*)").fullmatch
 _CLOCK = re.compile(r"([0-9]{1,3}):([0-5][0-9]):([0-5][0-9](?:\.[0-9]{1,9})?)").fullmatch  # a printed `timedelta`
+_SUM = re.compile(r"(?:[0-9]+[hm])+[0-9.]+s|pt(?:[0-9.]+[hms])+").fullmatch  # as Go and Java print a duration
 _MAY_BE_GROUPED = re.compile(r"[1-9][0-9]{0,2}([.,])[0-9]{3}").fullmatch
 
 
@@ -25,8 +28,9 @@ class LoggedTimes(NamedTuple):
 
 def read_yes_or_no(text: str) -> int | None:
     """Return 1 for a text such as `true` or `sí`, 0 for `False` or `no`, and None for any other."""
-    answer = quantities.or_none(quantities.boolean, unicodedata.normalize("NFC", _unwrap(text)))
-    return None if answer is None else int(answer)
+    word = unicodedata.normalize("NFC", _unwrap(text))
+    answer = quantities.or_none(quantities.boolean, word)
+    return _ANSWERS.get(word) if answer is None else int(answer)
 
 
 def read_times(texts: Collection[str], unit: str, decimal_mark: str = "") -> LoggedTimes:
@@ -74,6 +78,8 @@ def _split_unit(text: str) -> tuple[str, str]:
     if clock := _CLOCK(text):
         hours, minutes, seconds = map(float, clock.groups())
         return f"{3_600 * hours + 60 * minutes + seconds:.9f}", "s"
+    if _SUM(text) and (total := quantities.or_none(quantities.duration, text.removeprefix("pt"), strict=False)):
+        return f"{total:.9f}", "s"
     amount = _AMOUNT(text) if len(text) <= quantities.MAX_LENGTH else None
     return (amount["number"], amount["unit"]) if amount else (text, "")
 
@@ -82,7 +88,7 @@ def _read_time(number: str, unit: str) -> float | None:
     """Return the decimal reading in microseconds. No duration is negative, but a sign of an error may be, as -1."""
     with suppress(quantities.QuantityError, KeyError):
         amount = float(number) if _PLAIN(number) else quantities.number(number, strict=False)
-        microseconds = round(amount * quantities.MICROSECONDS[unit], 3)
+        microseconds = round(amount * UNITS[unit], 3)
         return microseconds if 0 <= microseconds < LATEST else None
     return None
 

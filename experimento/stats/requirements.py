@@ -156,6 +156,9 @@ def _suggest_requirement(text: str, hops: Collection[str], measures: MeasureUnit
     code = codes[closest[0]]
     metric = _find_named_metric(code, hops, measures)
     operator = {"=": "==", "=>": ">=", "=<": "<="}.get(operator, operator)
+    is_opposite = operator[:1] == ("<" if metric.spec.kind is MetricKind.SHARE else ">")
+    if is_opposite and metric.spec.source is Source.LOGGED:  # `error<5%` does not mean `error>=5%`
+        return None
     if metric.spec.kind is MetricKind.TIME:
         unit = "s" if metric.needs_fault else "ms"
         if metric.is_percentile:

@@ -168,6 +168,12 @@ def test_what_cannot_be_judged_is_refused_before_any_request(gateway, tables, me
     assert message in " ".join(done.stdout.split())
 
 
+def test_check_refuses_masking_without_ids(gateway):
+    done = gateway.describe(PUT.replace("{id}", "1") + LOGGED + MASKED).experimento("check", "experiment.toml")
+
+    assert (done.returncode, "?rid={id}" in done.stdout) == (Exit.NOT_MET, True), done.stdout
+
+
 @pytest.mark.page(
     "tutorial-student", sections=["It retries its own errors", "It logs the errors that clients see"], ports=[8000]
 )

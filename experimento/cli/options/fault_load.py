@@ -20,18 +20,17 @@ from experimento.cli.options.detection import plan_repeat, plan_watch
 from experimento.cli.options.requirements import parse_for_system, parse_requirements
 from experimento.faults.catalogue import DEFAULT_DURATION, LONGEST_HOLD, Fault
 from experimento.faults.detect.detection import choose_timing
+from experimento.faults.detect.request_faults import explain_unjudgeable
 from experimento.faults.plan import FaultLoad, RepeatPlan, compute_excused_window
 from experimento.judgement.added_answers import PLANNED_BASELINE
 from experimento.judgement.masking import BEYOND_LIMIT, NOTHING
-from experimento.judgement.own_masking import NEEDS_ID_GROUP, NEEDS_SENT_ID
 from experimento.limits import OTHER_PAUSE, STOCK_PAUSE, SUITE_PAUSE
 from experimento.output.terminal import echo
 from experimento.reports.judge_folder import get_default_requirements
 from experimento.runs.models import FileEntry
 from experimento.stats.formatting import format_duration
-from experimento.stats.metrics import Metric
 from experimento.stats.requirements import Requirement
-from experimento.system.file.schema import MARK, NEEDS_REQUESTS, Experiment
+from experimento.system.file.schema import NEEDS_REQUESTS
 from experimento.system.reading import System
 from experimento.workload.load import ClosedModel, OpenModel
 from experimento.workload.run import count_requests_to_prove
@@ -156,33 +155,13 @@ def _plan_detection(
         if system and not system.has_load and requirement.needs_requests:
             raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
         for fault in own_faults:
-            if system and (why := _explain_unjudgeable(requirement, system.tables, fault.name)):
+            if system and (why := explain_unjudgeable(requirement, system.tables, fault.name)):
                 raise click.UsageError(why)
     if not (system and own_faults and system.tables.monitor):
         return plan_repeat(ctx, required, system)
     has_injections = any(not fault.is_own and fault.name != NOTHING for fault in faults)
     repeat = plan_repeat(ctx, required, system) if has_injections else None
     return repeat or plan_watch(ctx, required, system.tables.monitor)
-
-
-def _explain_unjudgeable(requirement: Requirement, tables: Experiment, name: str) -> str:
-    """Return why a requirement cannot be judged for a fault that the system makes itself; "" if it can."""
-    table = tables.find_fault(name)
-    values = {"requirement": requirement.text, "name": name}
-    if requirement.of_outage or requirement.metric is Metric.RECOVERY_DETECTION:
-        return _(
-            "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice.", **values
-        )
-    if not requirement.of_masking:
-        return ""
-    if table.unserved:
-        return _("{requirement} no va con «{name}»: con «unserved», todo fallo llega a un cliente.", **values)
-    advice = [] if table.has_ids else [_(NEEDS_ID_GROUP)]
-    advice += [] if tables.has_request_ids else [_(NEEDS_SENT_ID, mark=MARK)]
-    if not advice:
-        return ""
-    message = N_("{requirement} necesita saber qué petición sufrió cada fallo «{name}»: {advice}.")
-    return _(message, **values, advice="; ".join(advice))
 
 
 def _plan_without_load(

@@ -5,7 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 
-from comun.i18n.language import _
+from comun.i18n.language import N_, _
 from comun.inputs.id_spelling import canonical
 from experimento.faults.catalogue import Fault
 from experimento.faults.detect.arrivals import LoggedEvents, LogObserver
@@ -14,20 +14,43 @@ from experimento.faults.detect.newness import SourceLines, select_new_lines
 from experimento.faults.load import Load
 from experimento.faults.plan import FaultPeriod
 from experimento.faults.target import Target, require_application
+from experimento.judgement.own_masking import NEEDS_ID_GROUP, NEEDS_SENT_ID
 from experimento.runs.detection import Obstacle
 from experimento.runs.records import Record
 from experimento.runs.request_faults import RequestFaults, UnreadPeriod, write_request_faults
 from experimento.sources import Clock, Gap
 from experimento.sources.blocks import Arrival
 from experimento.sources.lines import LinePattern
+from experimento.stats.metrics import Metric
+from experimento.stats.requirements import Requirement
 from experimento.system.evidence.logs import LINE_PATIENCE, open_log, quote_line
 from experimento.system.file.fault_tables import CommandFault
-from experimento.system.file.schema import Experiment
+from experimento.system.file.schema import MARK, Experiment
 from experimento.system.reading import System
 from experimento.workload.load import MonotonicClock
 
 LONGEST_LAG = 5 * SECOND  # for which the end of a run waits for a source that is behind
 _POLL = 0.01  # seconds
+
+
+def explain_unjudgeable(requirement: Requirement, tables: Experiment, name: str) -> str:
+    """Return why a requirement cannot be judged for a fault that the system makes itself; "" if it can."""
+    table = tables.find_fault(name)
+    values = {"requirement": requirement.text, "name": name}
+    if requirement.of_outage or requirement.metric is Metric.RECOVERY_DETECTION:
+        return _(
+            "{requirement} necesita saber cuándo termina cada fallo, y el registro de «{name}» no lo dice.", **values
+        )
+    if not requirement.of_masking:
+        return ""
+    if table.unserved:
+        return _("{requirement} no va con «{name}»: con «unserved», todo fallo llega a un cliente.", **values)
+    advice = [] if table.has_ids else [_(NEEDS_ID_GROUP)]
+    advice += [] if tables.has_request_ids else [_(NEEDS_SENT_ID, mark=MARK)]
+    if not advice:
+        return ""
+    message = N_("{requirement} necesita saber qué petición sufrió cada fallo «{name}»: {advice}.")
+    return _(message, **values, advice="; ".join(advice))
 
 
 def match_fault_lines(observer: LogObserver, table: CommandFault) -> LoggedEvents:

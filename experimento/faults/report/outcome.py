@@ -10,6 +10,7 @@ import numpy as np
 from comun.i18n.language import _
 from experimento.exits import Exit
 from experimento.faults.catalogue import Fault
+from experimento.judgement.logged_values import is_logged_result
 from experimento.judgement.masking import DEFAULT_HOLD, NOTHING, list_fault_spans
 from experimento.judgement.measures import (
     Measures,
@@ -178,6 +179,7 @@ def list_shortfalls(fault: Fault, found: FaultResult) -> list[str]:
     best_share = (service.good + found.undecided + found.borderline) / max(1, service.total)
     metrics = {find_metric(item["subject"]) for item in found.summary.get("requirements", ())}
     has_own_criterion = any(metric.counts_requests or metric.needs_fault for metric in metrics)
+    has_own_criterion |= any(is_logged_result(item, found.summary) for item in found.summary.get("requirements", ()))
     is_about_service = Metric.SERVICE in metrics or not has_own_criterion
     conditions = {
         "accounting": found.broken,

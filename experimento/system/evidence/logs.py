@@ -25,6 +25,7 @@ SHOWN = 160  # characters of a line or a response that a report may quote
 _PAUSE = 0.05  # seconds between two runs of a query or a command, by default
 _LogTable = CommandFault | Monitor | Measure
 _CELL_END = "\t"  # after the first column of a row
+_ROW_ID = "\x1f"  # precedes the `id` of a measure's row
 
 
 class Log:
@@ -138,8 +139,16 @@ def _list_values(table: _LogTable, folder: Path) -> Listing:
     if "value" not in names:
         raise ConfigurationError(_("la consulta necesita una columna «value», como en SELECT id, ms AS value FROM …"))
     value = names.index("value")
-    keys = slice(names.index("id"), names.index("id") + 1) if "id" in names else slice(None)
-    return Listing([f"{_spell_value(row[value])}{_CELL_END}{' '.join(map(id_text, row[keys]))}" for row in rows])
+    if "id" not in names:
+        return Listing([f"{_spell_value(row[value])}{_CELL_END}{' '.join(map(id_text, row))}" for row in rows])
+    key = names.index("id")
+    return Listing([f"{_spell_value(row[value])}{_CELL_END}{_ROW_ID}{id_text(row[key])}" for row in rows])
+
+
+def find_row_id(entry: str) -> str | None:
+    """Return the `id` in a measure's row; None if its query has no such column."""
+    _value, mark, name = entry.partition(_CELL_END + _ROW_ID)
+    return name if mark else None
 
 
 def _spell_value(cell: object) -> str:

@@ -1,7 +1,9 @@
 """Collect the values that a system records for each `[[measure]]` while a run lasts. Times are microseconds."""
 
+import re
 import threading
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
@@ -16,7 +18,7 @@ from experimento.sources import Clock, Entry, Gap, Reading, add_gaps
 from experimento.sources.blocks import SMALLEST_BUFFER, Arrival, find_first_block, is_one_buffer
 from experimento.sources.lines import LinePattern, strip_colours
 from experimento.sources.values import LoggedTimes, read_times, read_yes_or_no
-from experimento.system.evidence.logs import LINE_PATIENCE, SHOWN, Log, open_log, quote_line
+from experimento.system.evidence.logs import LINE_PATIENCE, SHOWN, Log, find_row_id, open_log, quote_line
 from experimento.system.file.measure_table import Measure
 from experimento.system.reading import System
 
@@ -24,6 +26,7 @@ _POLL = 0.01  # seconds
 _LONGEST_LAG = 60_000_000  # for which the end of a run waits for a slow source
 _LONGEST_FAILURE = 5_000_000  # and for one that fails
 _EARLIER_LINES = 10_000  # among which `check` looks for a value
+_UNIT_AFTER = re.compile(r" ?([nuµμm]?s)(?![\w=/])").match  # `[\d.]+` leaves out the `s` of `2.5s`
 _LONGEST_VALUE = 1_000  # characters; far more than a quantity may have
 
 
@@ -43,6 +46,8 @@ class MeasureReader:
         self._latest = Reading(self._start)
         self._last_line = ""
         self._arrivals: list[Arrival] = []  # one for each of `texts`
+        self._rows: list[str] = []  # likewise, if the source is a query
+        self._dropped_rows = Counter[str]()  # that it has listed, and no longer does
         self._gaps: list[Gap] = []
         self._error = ""  # that ended the reading
         self._block_sizes: list[int] | None = None if log.has_rows else []  # in values, while they may be a buffer's
@@ -84,7 +89,9 @@ class MeasureReader:
             self._error = get_text(exc)
             return
         add_gaps(self._gaps, reading.gaps)
-        self._latest = reading._replace(entries=())
+        if self.log.has_rows:
+            self._dropped_rows.update(reading.dropped)
+        self._latest = reading._replace(entries=(), dropped=())
 
     def read_until(self, end: int) -> None:
         """Read all that the source had at `end`, and note a gap if that is impossible."""
@@ -108,12 +115,14 @@ class MeasureReader:
                 arrival = Arrival(entry.earliest, entry.latest, may_be_old=entry.may_be_old)
             self.texts.append(text)
             self._arrivals.append(arrival)
+            if self.log.has_rows:
+                self._rows.append(entry.text)
         if entries:
             self._last_line = entries[-1].text
         if len(self.texts) > known:
             self._note_block(entries, len(self.texts) - known)
         if len(self.texts) > self._room:
-            del self.texts[self._room :], self._arrivals[self._room :]
+            del self.texts[self._room :], self._arrivals[self._room :], self._rows[self._room :]
             raise ConfigurationError(_("da más de {n} valores, que es el límite", n=count(self._room)))
 
     def _note_block(self, entries: Sequence[Entry], values: int) -> None:
@@ -133,17 +142,25 @@ class MeasureReader:
         if self._pattern is None:
             return strip_colours(entry[:_LONGEST_VALUE])
         match = self._pattern.search(entry)
-        return (match["value"] or "")[:_LONGEST_VALUE] if match else None
+        if match is None:
+            return None
+        text = (match["value"] or "")[:_LONGEST_VALUE]
+        logged_unit = _UNIT_AFTER(match.string, match.end("value")) if self.table.unit and text[-1:].isdigit() else None
+        return text + logged_unit[1] if logged_unit and logged_unit[1] != self.table.unit else text
 
     def keep_newest_value(self) -> None:
         """Forget all but one value, which may be from before the run."""
         self.texts = self.texts[-1:] or ([] if self._earlier_text is None else [self._earlier_text])
         self._arrivals = [Arrival(self._start, self._start)] * len(self.texts)
         self._block_sizes = None
+        self._dropped_rows.clear()
 
     def collect(self, end: int) -> LoggedMeasure:
         """Return the values up to `end`. The reading is then over."""
+        changed_rows = self._keep_last_values()
         doubtful = self._find_doubtful_entries()
+        if changed_rows:
+            doubtful["changed"] = changed_rows
         line = self._latest.unfinished
         if line and not self._error and (text := self._find_value(line.text)) is not None:
             doubtful["unfinished"] = [len(self.texts)]  # `12` may be the start of `1250`
@@ -170,6 +187,28 @@ class MeasureReader:
             "problem": "" if self.texts else self.log.doubt_emptiness(),
             "gaps": [{"start": gap.start, "end": gap.end, "detail": gap.cause} for gap in self._gaps],
         }
+
+    def _keep_last_values(self) -> list[int]:
+        """Forget each value that its row has replaced, as a job's 0 ms is when it ends.
+
+        Without an `id`, a row that is gone may have been replaced or deleted. Return the positions of those.
+        """
+        if not self._dropped_rows:
+            return []
+        last_position_by_id = {find_row_id(row): position for position, row in enumerate(self._rows)}
+        kept: list[int] = []
+        changed = []
+        for position, row in enumerate(self._rows):
+            is_gone = self._dropped_rows[row] > 0
+            self._dropped_rows[row] -= 1
+            name = find_row_id(row)
+            if is_gone and name is None:
+                changed.append(len(kept))
+            if not is_gone or name is None or last_position_by_id[name] == position:
+                kept.append(position)
+        self.texts = [self.texts[position] for position in kept]
+        self._arrivals = [self._arrivals[position] for position in kept]
+        return changed
 
     def _find_doubtful_entries(self) -> dict[EntryDoubt, list[int]]:
         """Return the positions of the entries that may be from before the run."""

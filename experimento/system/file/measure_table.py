@@ -5,10 +5,9 @@ from typing import Literal, Self
 
 from pydantic import field_validator, model_validator
 
-from comun.config.durations import UNITS
 from comun.i18n.language import _
-from comun.inputs.quantities import MICROSECONDS
 from comun.inputs.typed_file import Table
+from experimento.sources.values import UNITS
 from experimento.stats.metrics import Metric
 from experimento.system.file.values import Command, Expression
 
@@ -51,8 +50,10 @@ class Measure(Table):
     @field_validator("unit")
     @classmethod
     def _is_unit_of_time(cls, unit: str) -> str:
-        if unit and unit.lower() not in MICROSECONDS:
-            message = _("debe ser una unidad de tiempo ({units}); para un sí o un no, quítela", units=", ".join(UNITS))
+        if unit and unit.lower() not in UNITS:
+            message = _(
+                "debe ser una unidad de tiempo ({units}); para un sí o un no, quítela", units="ns, us, ms, s, min"
+            )
             raise ValueError(message)
         return unit.lower()
 

@@ -93,7 +93,7 @@ def test_without_ids_both_counts_are_given(tmp_path):
 
     assert dict(list_measured_rows(summary)) == {
         "Fallos del propio sistema": (
-            f"fallos: {sum(gateway.errors)}; peticiones sin servir: {gateway.met.count(False)} de 500"
+            f"{sum(gateway.errors)} fallos; peticiones sin servir: {gateway.met.count(False)} de 500"
         )
     }
     assert summary["verdict"] == "met"

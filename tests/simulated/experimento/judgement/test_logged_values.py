@@ -1,7 +1,10 @@
 """The verdict on the values that a system records agrees with its own record."""
 
 import json
+import sqlite3
+from contextlib import closing
 from dataclasses import replace
+from itertools import count
 
 import pytest
 from jsonschema import Draft202012Validator
@@ -17,10 +20,12 @@ from experimento.runs.records import UnreadableRun
 from experimento.sources.values import read_times, read_yes_or_no
 from experimento.stats.requirements import parse_requirement
 from experimento.system.evidence.measure_watch import open_measure
+from experimento.system.file.measure_table import Measure
 from experimento.system.reading import parse_system
 from tests.support.made_run import make_run
 from tests.support.recording_system import SOURCES, RecordingSystem, draw_recording_system, judge, make_measure
 from tests.support.seeds import read_seeds
+from tests.support.simulated_commands import simulate_commands
 
 MEASURE = "[[measure]]\nname = 'own'\nlog = 'a.log'\nline = '(?P<value>.+)'\n"
 
@@ -83,6 +88,7 @@ def test_a_doubt_that_changes_nothing_leaves_the_verdict_and_is_quoted(tmp_path)
         (["950", "1,250"], ".", [950, 1250], []),
         (["950", "1,250"], ",", [950, 1.25], []),
         (["1.2s", "800µs", "0:00:01.250000", '"12.5",', "3."], "", [1200, 0.8, 1250, 12.5, 3], []),
+        (["1m28.115s", "PT0.022S", "PT1M2S", "28000ns"], "", [88_115, 22, 62_000, 0.028], []),
         (["", "null", "-1", "nan", "inf", "1e999", "12 kg", "1.2.3"], "", [None] * 8, []),
     ],
 )
@@ -94,9 +100,48 @@ def test_times_are_read_as_programs_log_them(texts, mark, milliseconds, ambiguou
 
 
 def test_a_yes_or_a_no_is_read_in_both_languages():
-    texts = ["true", "1", "sí", "si\u0301", '"Yes",', "False", "0", "no", "2", "", "None"]
+    texts = ["true", "1", "sí", "si\u0301", '"Yes",', "OK", "False", "0", "no", "FAIL", "2", "", "None"]
 
-    assert list(map(read_yes_or_no, texts)) == [1] * 5 + [0] * 3 + [None] * 3
+    assert list(map(read_yes_or_no, texts)) == [1] * 6 + [0] * 4 + [None] * 3
+
+
+def test_a_unit_after_the_group_is_not_ignored(tmp_path):
+    table = Measure(name="own", log="a.log", line=r"v=(?P<value>[\d.]+)", unit="ms")
+    with open_measure(table, tmp_path, count().__next__) as reader:
+        (tmp_path / "a.log").write_text("v=52.0ms\nv=2.5s\nv=3 s,\nv=4 s=1\nv=5 so\n")
+        reader.poll()
+
+        assert reader.collect(50)["values"] == [52e3, 2.5e6, 3e6, 4e3, 5e3]
+
+
+@pytest.mark.parametrize(
+    ("columns", "values", "doubtful"),
+    [("id", [2e5, 3e3, 4e3], {}), ("id AS job", [0, 0, 2e5, 3e3, 4e3], {"changed": [0, 1, 2]})],
+)
+def test_a_row_counts_once_with_its_last_value(columns, values, doubtful, tmp_path):
+    query = f"SELECT {columns}, ms AS value FROM job"  # noqa: S608
+    table = Measure(name="own", sql=query, database="sqlite:///a.db", unit="ms")
+    changes = (
+        "INSERT INTO job VALUES (1, 0), (2, 0)",
+        "UPDATE job SET ms = 200 WHERE id = 1",
+        "UPDATE job SET ms = 3 WHERE id = 2; INSERT INTO job VALUES (3, 4); DELETE FROM job WHERE id = 1",
+    )
+    with closing(sqlite3.connect(tmp_path / "a.db")) as database, simulate_commands({}):
+        database.executescript("CREATE TABLE job (id, ms); INSERT INTO job VALUES (0, 9)")
+        with open_measure(table, tmp_path, count().__next__) as reader:
+            for change in changes:
+                database.executescript(change)
+                reader.poll()
+            measure = reader.collect(50)
+
+    assert (measure["values"], measure["doubtful"], measure["gaps"]) == (values, doubtful, [])
+
+
+def test_a_limit_in_the_other_direction_gets_no_suggestion():
+    with pytest.raises(ConfigurationError) as error:
+        parse_requirement("error<5%", measures={"error": ""})
+
+    assert "error>=" not in str(error.value)
 
 
 def test_values_beyond_the_limit_are_a_gap(tmp_path):
