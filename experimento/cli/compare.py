@@ -67,7 +67,8 @@ class _TwoSidedCommand(localized.Command):
 
     Termina con 2 si dos ejecuciones sueltas difieren en la disponibilidad del servicio o en algún tiempo. También si no
     se pueden comparar la disponibilidad del servicio, el p50 o el p99: hay muy pocas peticiones independientes, o el
-    percentil es ∞ en un solo lado.
+    percentil es ∞ en un solo lado. Y si una carga se abandonó, hay resultados desconocidos, o solo un lado probó un
+    fallo. Un [[measure]] cuenta como esas cifras; la detección de un monitor no cuenta.
 
     Termina con 4, sin comparar, si difieren la carga, los ajustes, el código o la máquina y no se declara con
     --changed, o si una carpeta tiene menos de ocho ejecuciones comparables.

@@ -122,7 +122,7 @@ def _print_with_page(
         click.echo(notice, err=True)
     folds = is_terminal and not shows_all
     render = partial(comparison_report.render_text, paint=make_painter(), width=measure_width(), folds=folds)
-    click.echo("\n".join(render(*comparison.names, comparison.figures) for comparison in comparisons), nl=False)
+    click.echo("\n".join(_render_one(render, comparison) for comparison in comparisons), nl=False)
     if is_terminal:
         echo(f"\n{notice}", err=True)
 
@@ -163,9 +163,13 @@ def _spell_command() -> str:
     return f"{language.command()} {join_masked(*sys.argv[1:])}"
 
 
+def _render_one(render: Callable[..., str], comparison: RunComparison) -> str:
+    return render(*comparison.names, comparison.figures, plan=comparison.runs[-1].plan)
+
+
 def _render(comparisons: Sequence[RunComparison], form: str) -> str:
     render = comparison_report.FORMATS[form]
-    texts = {comparison.fault_name: render(*comparison.names, comparison.figures) for comparison in comparisons}
+    texts = {comparison.fault_name: _render_one(render, comparison) for comparison in comparisons}
     if form == "json" and list(texts) != [NO_FAULT]:
         return json.dumps({"faults": {fault: json.loads(text) for fault, text in texts.items()}}, indent=1) + "\n"
     return "\n".join(texts.values())

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 
 from comun.i18n.figures import count, decimal, percent
 from comun.i18n.language import N_, _
-from experimento.comparison import report
+from experimento.comparison.conclusion import label_figure
 from experimento.comparison.gains import Gain, Obstacle, has_better_verdict, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides
 from experimento.comparison.opening import list_usual_answers, quote
@@ -118,7 +118,7 @@ def iter_limits(test: JudgedSides) -> Iterator[Text]:
     yield from map(quote, label_notes(test, _list_possible_rises))
     for figure in test.figures if test.has_comparable_wholes else ():
         if figure.rank is None and figure.change is not Change.UNKNOWN:
-            yield [report.label_figure((figure.subject, None)), ": ", _describe_chance(figure), "."]
+            yield [label_figure((figure.subject, None)), ": ", _describe_chance(figure), "."]
     if test.has_load and test.has_other_holds:
         yield _("El fallo no se mantuvo el mismo tiempo, así que los porcentajes de toda la carga no se comparan.")
     elif test.has_load and not test.has_comparable_wholes:

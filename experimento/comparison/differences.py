@@ -70,7 +70,6 @@ class Differences:
     files: list[str]  # the system's files, or the suite's edited ones, that were changed, added or removed
     unrecorded: list[str]  # translated noun phrases for what some run did not record
     is_only_monitor_timing: bool = False  # nothing of the system differs but `period`
-    is_only_experiment_file: bool = False  # all that differs of the system is how that file describes it
     uncompared: list[str] = field(default_factory=list)  # translated phrases: files, and why they were not compared
 
 
@@ -117,14 +116,12 @@ def compare_experiments(before: Sequence[Run], after: Sequence[Run]) -> Differen
     of_test = [change for change in distinct if _decide_class(change.subject, distinct, runs) is KeyClass.TEST]
     of_system = [change for change in distinct if _decide_class(change.subject, distinct, runs) is KeyClass.SYSTEM]
     system_keys = {change.subject.key for change in of_system}
-    file_keys = {entry["key"] for run in runs for entry in run.plan.get("experiment_file", ())}
     return Differences(
         [_describe(change, len(before)) for change in of_test],
         [_describe(change, len(before)) for change in of_system],
         files,
         [*_list_unrecorded(runs), *map(clean, masked)],
         is_only_monitor_timing=system_keys == {"monitor.period"} and not files,
-        is_only_experiment_file=bool(system_keys) and system_keys <= file_keys and not files,
         uncompared=[*map(clean, iter_uncompared_files(runs))],
     )
 

@@ -7,6 +7,7 @@ sooner, a longer load may dilute it, or the sample may be lucky. Each of those i
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
+from functools import partial
 from math import comb, inf
 from statistics import median
 from typing import NamedTuple
@@ -55,6 +56,7 @@ class Gain:
     requirement: Requirement | None  # the one that the figure is about
     change: Change  # NONE if chance explains the difference
     obstacles: tuple[Obstacle, ...]
+    observed: Change  # the way in which it moved, by chance or not; NONE if it did not
 
     @property
     def is_credited(self) -> bool:
@@ -83,7 +85,13 @@ def list_gains(test: JudgedSides) -> list[Gain]:
     if Benefit.MASKING in requirement_by_benefit and _has_outages(test):  # `service>=99%` may be about a watchdog
         requirement_by_benefit.setdefault(Benefit.RECOVERY, None)
     return [
-        Gain(benefit, wanted, _compare_figure(test, benefit, wanted), tuple(_iter_obstacles(test, benefit)))
+        Gain(
+            benefit,
+            wanted,
+            _compare_figure(test, benefit, wanted),
+            tuple(_iter_obstacles(test, benefit)),
+            _observe_direction(test, benefit, wanted),
+        )
         for benefit, wanted in requirement_by_benefit.items()
     ]
 
@@ -92,9 +100,8 @@ def _compare_figure(test: JudgedSides, benefit: Benefit, requirement: Requiremen
     """Return a change only if it also holds with the worse side's work as early as its witnesses allow."""
     if benefit is Benefit.RECOVERY and any("unmeasured" in run.summary["time_without_service"] for run in test.runs):
         return Change.UNKNOWN
-    if benefit is Benefit.SHARE:  # it is about all the requests
-        requirement = None
-    change = _COMPARERS[benefit](test, requirement)
+    compare = _COMPARERS.get(benefit) or partial(_compare_shares, benefit=benefit)
+    change = compare(test, requirement)
     if not (change.is_real and any(judged.run.ends for judged in test.runs)):
         return change
 
@@ -105,7 +112,36 @@ def _compare_figure(test: JudgedSides, benefit: Benefit, requirement: Requiremen
         closest = replace(test, before=assume_best(test.before))
     else:
         closest = replace(test, after=assume_best(test.after))
-    return change if _COMPARERS[benefit](closest, requirement) is change else Change.NONE
+    return change if compare(closest, requirement) is change else Change.NONE
+
+
+def _observe_direction(test: JudgedSides, benefit: Benefit, requirement: Requirement | None) -> Change:
+    before, after = (_measure_cost(test, side, benefit, requirement) for side in test.sides)
+    if before == after:
+        return Change.NONE
+    return Change.BETTER if after < before else Change.WORSE
+
+
+def _measure_cost(test: JudgedSides, side: Side, benefit: Benefit, requirement: Requirement | None) -> list[float]:
+    """Return the figures that a side's statement shows, the weightiest first. Lower is better."""
+    if benefit is Benefit.DETECTION:
+        times = _list_detection_times(side)
+        return [times.count(inf) / len(times), median(times)]
+    if benefit is Benefit.RECOVERY:
+        return [max(list_outage_times(side), default=0)]
+    if requirement and benefit is Benefit.COUNT:
+        return [sum(judged.results[requirement.text]["observed"] or 0 for judged in side)]
+    good = np.concatenate([flag_compared(test, judged, benefit, requirement) for judged in side])
+    return [1 - float(good.mean())] if len(good) else []
+
+
+def flag_compared(test: JudgedSides, judged: JudgedRun, benefit: Benefit, requirement: Requirement | None) -> Flags:
+    """Flag the good ones among the requests, or the values, whose share is a benefit's figure."""
+    if requirement and benefit is Benefit.LOGGED:
+        return _flag_logged(judged, requirement)
+    if requirement and benefit is Benefit.LATENCY:
+        return flag_within_limit(requirement, judged.measures)[select_exposed(judged)]
+    return test.flag_good(judged)[select_exposed(judged, None if benefit is Benefit.SHARE else requirement)]
 
 
 def has_better_verdict(test: JudgedSides) -> bool:
@@ -119,7 +155,7 @@ def _choose_benefit(requirement: Requirement, test: JudgedSides) -> Benefit | No
     if benefit is Benefit.DETECTION:
         return benefit if all(_list_detection_times(side) for side in test.sides) else None
     if benefit is Benefit.LOGGED:
-        return benefit if all(len(flag_logged(judged, requirement)) for judged in test.runs) else None
+        return benefit if all(len(_flag_logged(judged, requirement)) for judged in test.runs) else None
     return _choose_benefit_for_clients(requirement, test) if test.has_load else None
 
 
@@ -220,31 +256,15 @@ def select_exposed(judged: JudgedRun, requirement: Requirement | None = None) ->
     return during
 
 
-def _compare_good_shares(test: JudgedSides, requirement: Requirement | None) -> Change:
-    return _compare_shares(test, lambda judged: test.flag_good(judged)[select_exposed(judged, requirement)])
-
-
-def _compare_latencies(test: JudgedSides, requirement: Requirement | None) -> Change:
-    if requirement is None:
-        return Change.UNKNOWN
-    return _compare_shares(test, lambda judged: flag_within_limit(requirement, judged.measures)[select_exposed(judged)])
-
-
-def flag_logged(judged: JudgedRun, requirement: Requirement) -> Flags:
+def _flag_logged(judged: JudgedRun, requirement: Requirement) -> Flags:
     """Flag the values of a measure that comply with a requirement. A run may have none."""
     if requirement.text not in judged.results or requirement.subject not in judged.run.logged:
         return np.zeros(0, bool)
     return flag_good_values(requirement, select_certain_values(judged.run.logged[requirement.subject]))
 
 
-def _compare_logged(test: JudgedSides, requirement: Requirement | None) -> Change:
-    if requirement is None:
-        return Change.UNKNOWN
-    return _compare_shares(test, lambda judged: flag_logged(judged, requirement))
-
-
-def _compare_shares(test: JudgedSides, flag_good: Callable[[JudgedRun], Flags]) -> Change:
-    before, after = ([flag_good(judged) for judged in side] for side in test.sides)
+def _compare_shares(test: JudgedSides, requirement: Requirement | None, benefit: Benefit) -> Change:
+    before, after = ([flag_compared(test, judged, benefit, requirement) for judged in side] for side in test.sides)
     if len(before) == 1:
         difference = bound_rise(_weigh_sample(before[0]), _weigh_sample(after[0]), _ALPHA)
     else:
@@ -423,12 +443,9 @@ def _is_faster(times: Sequence[float], others: Sequence[float], margin: float) -
     return bool(mannwhitneyu(padded_times, others, alternative="less").pvalue <= _ALPHA)
 
 
+# The figure of any other benefit is a share.
 _COMPARERS: dict[Benefit, Callable[[JudgedSides, Requirement | None], Change]] = {
-    Benefit.MASKING: _compare_good_shares,
     Benefit.DETECTION: _compare_detections,
     Benefit.RECOVERY: _compare_outages,
-    Benefit.SHARE: _compare_good_shares,
-    Benefit.LATENCY: _compare_latencies,
     Benefit.COUNT: _compare_counts,
-    Benefit.LOGGED: _compare_logged,
 }

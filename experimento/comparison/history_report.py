@@ -9,9 +9,10 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import N_, _
 from comun.text import clean
 from experimento.comparison.comparability import is_suite_tested
+from experimento.comparison.conclusion import format_value, label_figure
 from experimento.comparison.history import Stretch, get_latest_changes
 from experimento.comparison.repetition import Key
-from experimento.comparison.report import SIGNS, finite_or_none, format_points, format_value, label_figure
+from experimento.comparison.report import SIGNS, finite_or_none, format_points
 from experimento.comparison.two_runs import Change
 from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
@@ -98,7 +99,7 @@ def _describe_changes(runs: Sequence[Run], stretches: Sequence[Stretch]) -> list
             for key, change in after.changes.items()
         )
         sentences.append(f"{_describe_start(runs[after.first - 1], runs[after.first])}, {'; '.join(changes)}.")
-    return sentences or [_("Sin cambio real")]
+    return sentences or [_("Ningún cambio demostrado")]
 
 
 def _describe_start(before: Run, after: Run) -> str:

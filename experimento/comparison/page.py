@@ -12,11 +12,13 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.comparison.caveats import SIDE_TITLES, describe_test_changes, iter_alarms, iter_limits, list_warnings
 from experimento.comparison.comparability import is_suite_tested
+from experimento.comparison.conclusion import state_conclusion
 from experimento.comparison.differences import Difference
 from experimento.comparison.gains import list_detections, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
 from experimento.comparison.opening import build_procedure, label_text, quote
 from experimento.comparison.statements import name_monitor, state_credit, state_figure, state_whole_share
+from experimento.comparison.system_files import list_some
 from experimento.comparison.tables import (
     add_fault_name,
     build_conditions_section,
@@ -49,7 +51,6 @@ from experimento.runs.edits import has_code_beside_roles, list_edits
 from experimento.stats.metrics import Benefit
 
 _UNMEASURED = N_("De alguna ejecución no se conoce el resultado de ninguna petición.")
-_MOST_FILES = 12  # that are named
 
 
 def render_page(
@@ -128,7 +129,16 @@ def _build_statement(test: JudgedSides) -> Document:
     return [
         build_procedure(test.sides, test.fault_name, test.fault_title),
         Paragraph(results or [Styled(_explain_unmeasured(test), bold=True)]),
+        Paragraph(_state_whole_load(test)),
     ]
+
+
+def _state_whole_load(test: JudgedSides) -> list[Text]:
+    """Return the terminal's conclusion, unless the faults took different parts of the loads."""
+    if not (test.figures and test.has_comparable_wholes):
+        return []
+    sentences = state_conclusion(test.figures, test.after[-1].run.plan)
+    return [[Styled(_("Todas las cifras, de antes (A) a después (B)"), bold=True), ". ", join(". ", sentences), "."]]
 
 
 def _explain_unmeasured(test: JudgedSides) -> str:
@@ -160,7 +170,7 @@ def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
     all_differences = [test.differences for test in tests]
     files = dict.fromkeys(file for differences in all_differences for file in differences.files)
     phrase = N_("el código de {files}") if is_suite_tested(tests[0].after[0].run) else N_("el contenido de {files}")
-    changes = [_(phrase, files=_list_some(list(files)))] if files else []
+    changes = [_(phrase, files=list_some(list(files)))] if files else []
     changes += (_format_difference(change) for differences in all_differences for change in differences.of_system)
     text = "; ".join(dict.fromkeys(changes)) or _("no consta ningún cambio en el sistema")
     if unrecorded := dict.fromkeys(name for differences in all_differences for name in differences.unrecorded):
@@ -168,11 +178,6 @@ def _state_changes(tests: Sequence[JudgedSides]) -> Paragraph:
     if uncompared := dict.fromkeys(name for differences in all_differences for name in differences.uncompared):
         text += ". " + _("Sin comparar: {names}", names="; ".join(uncompared))
     return Paragraph([label_text(_("Qué cambió"), f"{text}.")])
-
-
-def _list_some(names: Sequence[str]) -> str:
-    listed = ", ".join(names[:_MOST_FILES])
-    return listed if len(names) <= _MOST_FILES else f"{listed} {_('y {n} más', n=count(len(names) - _MOST_FILES))}"
 
 
 def _format_difference(difference: Difference) -> str:

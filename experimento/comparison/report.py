@@ -4,11 +4,10 @@ import json
 from collections.abc import Callable, Sequence
 from math import inf, isfinite, isnan
 
-from comun.i18n.figures import THIN, count, decimal, percent, round_share
+from comun.i18n.figures import THIN, count, decimal, percent
 from comun.i18n.language import N_, _, ngettext
-from experimento.comparison.repetition import Key
+from experimento.comparison.conclusion import format_value, label_figure, state_conclusion
 from experimento.comparison.two_runs import Change, Figure, find_stand_ins, find_undecided, get_measure_name
-from experimento.judgement.wording import get_stage_title
 from experimento.output import markup_renderers, terminal
 from experimento.output.document import (
     Details,
@@ -25,21 +24,16 @@ from experimento.output.document import (
 )
 from experimento.output.terminal import Paint, plain
 from experimento.runs.latency import END_TO_END, GET
+from experimento.runs.models import RunPlan
 from experimento.stats.formatting import format_duration
 
 _LONGEST_TABLE = 12  # rows that a terminal shows without folding
-_TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
 SIGNS = {Change.NONE: "=", Change.BETTER: "✓", Change.WORSE: "✕", Change.SHIFTED: "≠", Change.UNKNOWN: "?"}
 _WORDS = {
     Change.BETTER: N_("mejor"),
     Change.WORSE: N_("peor"),
     Change.SHIFTED: N_("distinto"),
     Change.UNKNOWN: N_("no se puede decir"),
-}
-_CONCLUSIONS = {
-    Change.WORSE: N_("Empeora: {figures}"),
-    Change.BETTER: N_("Mejora: {figures}"),
-    Change.SHIFTED: N_("Difiere más de lo que explica el muestreo: {figures}"),
 }
 
 
@@ -51,31 +45,35 @@ def render_text(
     width: int = terminal.WIDE,
     *,
     folds: bool = False,
+    plan: RunPlan | None = None,
 ) -> str:
     """Return the table for a terminal, the conclusion last; `paint` colours that.
 
-    If it `folds`, a long table has only what differs, and then the availabilities.
+    If it `folds`, a long table has only what differs, and then the availabilities. `plan` is that of a run of B.
     """
     shown = figures
     if folds and len(figures) > _LONGEST_TABLE:
         changed = _list_changed(figures)
         shown = changed + [figure for figure in figures if figure.rank is None and figure not in changed]
     folded = [figure for figure in figures if figure not in shown]
+    conclusion = join(". ", state_conclusion(figures, plan))
     document: Document = [
         Paragraph([["A: ", Untrusted(before)], ["B: ", Untrusted(after)]]),
         _build_table(shown, _("intervalo"), "<<>>>><"),
         *([Paragraph([_describe_folded(folded)])] if folded else []),
-        Paragraph([_describe_scope(figures), Styled(_summarize_changes(figures), colour=_choose_colour(figures))]),
+        Paragraph([_describe_scope(figures), Styled(conclusion, colour=_choose_colour(figures))]),
     ]
     return terminal.render(document, paint, width)
 
 
-def build_document(before: str, after: str, figures: Sequence[Figure]) -> Document:
+def build_document(before: str, after: str, figures: Sequence[Figure], *, plan: RunPlan | None = None) -> Document:
     """Return the comparison as a pull request comment: changed figures first, then the full table collapsed."""
     changed = _list_changed(figures)
     changes, everything = (_build_table(rows, _("Intervalo"), "<<>>>^<") for rows in (changed, figures))
+    headline, *details = state_conclusion(figures, plan)
     return [
-        Heading(_summarize_changes(figures)),
+        Heading(headline),
+        Paragraph([[sentence, "."] for sentence in details]),
         Paragraph([["A: ", Untrusted(before), " · B: ", Untrusted(after)]]),
         *([changes] if changed else []),
         Details(_("Todas las cifras"), [everything]),
@@ -88,7 +86,7 @@ def build_all_figures(figures: Sequence[Figure]) -> Document:
     return [_build_table(figures, _("Intervalo"), "<<>>>^<"), Paragraph([_describe_scope(figures)])]
 
 
-def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
+def render_json(before: str, after: str, figures: Sequence[Figure], *, plan: RunPlan | None = None) -> str:
     """Return the comparison for programs. Shares range from 0 to 1, times are in microseconds, and infinity is null."""
     rows = [
         {
@@ -103,8 +101,10 @@ def render_json(before: str, after: str, figures: Sequence[Figure]) -> str:
         }
         for figure in figures
     ]
-    sentences = {"conclusion": to_plain(_summarize_changes(figures)), "scope": to_plain(_describe_scope(figures))}
-    document = {"a": before, "b": after, "figures": rows, **sentences, "text": render_text(before, after, figures)}
+    conclusion = join(". ", state_conclusion(figures, plan))
+    text = render_text(before, after, figures, plan=plan)
+    sentences = {"conclusion": to_plain(conclusion), "scope": to_plain(_describe_scope(figures))}
+    document = {"a": before, "b": after, "figures": rows, **sentences, "text": text}
     return json.dumps(document, indent=1) + "\n"
 
 
@@ -125,28 +125,10 @@ def _list_changed(figures: Sequence[Figure]) -> list[Figure]:
 def _describe_folded(folded: Sequence[Figure]) -> str:
     unknown = sum(figure.change is Change.UNKNOWN for figure in folded)
     return _(
-        "Otras cifras: {same} sin cambio y {unknown} sin datos suficientes. Para verlas, añada --all.",
+        "Otras cifras: {same} sin cambio demostrado y {unknown} sin datos suficientes. Para verlas, añada --all.",
         same=count(len(folded) - unknown),
         unknown=count(unknown),
     )
-
-
-def _summarize_changes(figures: Sequence[Figure]) -> Text:
-    """Summarize the changes in one sentence, grouping the percentiles of each stage."""
-    if not figures:
-        return _("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")
-    parts = []
-    for change, conclusion in _CONCLUSIONS.items():
-        ranks: dict[Text, list[str]] = {}
-        for figure in figures:
-            if figure.change is change:
-                name = label_figure((figure.subject, None), figure.request)
-                ranks.setdefault(name, []).extend([figure.rank] if figure.rank else [])
-        names = [[name, f" ({', '.join(percentiles)})"] if percentiles else name for name, percentiles in ranks.items()]
-        parts += [interpolate(_(conclusion), figures=join(", ", names))] if names else []
-    if unknown := [_label(figure) for figure in find_undecided(figures)]:
-        parts.append(interpolate(_("No se puede decir: {figures}"), figures=join(", ", unknown)))
-    return join("; ", parts) or _("Sin cambio real")
 
 
 def _choose_colour(figures: Sequence[Figure]) -> str:
@@ -207,22 +189,6 @@ def _format_figure_count(figures: Sequence[Figure]) -> str:
 
 def _label(figure: Figure) -> Text:
     return label_figure((figure.subject, figure.rank), figure.request)
-
-
-def label_figure(key: Key, request: str = "") -> Text:
-    """Return a figure's title. `request` names the request when the system under test is not the suite."""
-    subject, rank = key
-    name: Text = _(_TITLES[subject]) if subject in _TITLES else Untrusted(get_stage_title(subject, request))
-    if measure := get_measure_name(subject):
-        name = Untrusted(_("«{name}», según el sistema", name=measure))
-    return (name, f", {rank}") if rank else name
-
-
-def format_value(key: Key, figure: float) -> str:
-    subject, rank = key
-    if rank is None:
-        return percent(round_share(figure, 1) if subject == "service" else figure)
-    return format_duration(figure) if isfinite(figure) else "∞"
 
 
 def _build_table(figures: Sequence[Figure], interval_title: str, align: str) -> Table:

@@ -1,17 +1,23 @@
 """Say in plain words what an experiment did and what it showed, for a reader who does not know the suite."""
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from math import inf
 from statistics import fmean
 
 from comun.i18n.figures import count, percent, round_share
 from comun.i18n.language import N_, _, ngettext
-from experimento.comparison.gains import Gain, Obstacle, flag_logged, list_detections, list_outage_times, select_exposed
+from experimento.comparison.gains import (
+    Gain,
+    Obstacle,
+    flag_compared,
+    list_detections,
+    list_outage_times,
+    select_exposed,
+)
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side
 from experimento.comparison.two_runs import Change
 from experimento.judgement import wording
 from experimento.judgement.detection import read_detection
-from experimento.judgement.measures import flag_within_limit
 from experimento.judgement.own_masking import describe_own_faults
 from experimento.judgement.wording import capitalise_first
 from experimento.reports.detection import (
@@ -24,7 +30,6 @@ from experimento.reports.detection import (
 from experimento.runs.file_entries import read_entries
 from experimento.runs.models import RunPlan
 from experimento.stats.formatting import format_duration, format_roughly
-from experimento.stats.intervals import Flags
 from experimento.stats.metrics import Benefit, MetricKind
 from experimento.stats.requirements import Requirement
 
@@ -34,6 +39,11 @@ _OBSTACLES = {
     Obstacle.UNCONFIRMED_FAULT: N_("nada confirma que el fallo se produjera"),
     Obstacle.OTHER_HOLD: N_("el fallo no se mantuvo el mismo tiempo"),
     Obstacle.DOUBTFUL_RUN: N_("alguna ejecución deja dudas"),
+}
+_UNPROVED = {
+    Change.BETTER: N_("La cifra mejora, pero eso no está demostrado: puede ser azar."),
+    Change.WORSE: N_("La cifra empeora, pero eso no está demostrado: puede ser azar."),
+    Change.NONE: N_("Esa cifra no muestra ningún cambio, lo que no descarta que lo haya."),
 }
 
 
@@ -125,26 +135,34 @@ def state_figure(test: JudgedSides, gain: Gain) -> str:
     if gain.benefit is Benefit.RECOVERY:
         before, after = map(_describe_outages, test.sides)
         return _("Tiempo sin servicio para los clientes: {before} antes y {after} después.", before=before, after=after)
-    if gain.requirement and gain.benefit is Benefit.LOGGED:
-        return _state_logged_share(test, gain.requirement)
     if gain.requirement and gain.benefit is Benefit.COUNT:
         text = gain.requirement.text
         before, after = ("; ".join(wording.format_observed(run.results[text]) for run in side) for side in test.sides)
         counted = _(gain.requirement.metric.spec.sentence)
         return _("{counted}: {before} antes y {after} después.", counted=counted, before=before, after=after)
-    return _state_exposed_share(test, gain)
+    return _state_share(test, gain)
 
 
-def _state_exposed_share(test: JudgedSides, gain: Gain) -> str:
-    if (requirement := gain.requirement) and gain.benefit is Benefit.LATENCY:
-        before, after = _format_exposed_shares(test, lambda judged: flag_within_limit(requirement, judged.measures))
+def _state_share(test: JudgedSides, gain: Gain) -> str:
+    requirement = gain.requirement
+    samples = ([flag_compared(test, judged, gain.benefit, requirement) for judged in side] for side in test.sides)
+    before, after = (format_share(sum(int(good.sum()) for good in side), sum(map(len, side))) for side in samples)
+    if requirement and gain.benefit is Benefit.LOGGED:
+        sentence = N_("Según el propio sistema, los valores «sí» de «{name}» fueron {before} antes y {after} después.")
+        if requirement.kind is MetricKind.TIME:
+            sentence = N_(
+                "Según el propio sistema, los valores de «{name}» dentro de {time} fueron {before} antes y {after} "
+                "después."
+            )
+        limit = format_duration(requirement.value)
+        return _(sentence, name=requirement.subject, time=limit, before=before, after=after)
+    if requirement and gain.benefit is Benefit.LATENCY:
         sentence = N_("Las peticiones que tardaron menos de {time} fueron {before} antes y {after} después.")
         if test.has_faults:
             sentence = N_(
                 "Durante el fallo, las peticiones que tardaron menos de {time} fueron {before} antes y {after} después."
             )
         return _(sentence, time=format_duration(requirement.value), before=before, after=after)
-    before, after = _format_exposed_shares(test, test.flag_good, gain.requirement)
     if not test.has_faults:  # the system made them itself
         sentence = N_("De las peticiones con fallo, las servidas fueron {before} antes y {after} después.")
     elif test.has_answers:
@@ -154,17 +172,6 @@ def _state_exposed_share(test: JudgedSides, gain: Gain) -> str:
     else:
         sentence = N_("Durante el fallo, las peticiones servidas fueron {before} antes y {after} después.")
     return _(sentence, before=before, after=after)
-
-
-def _state_logged_share(test: JudgedSides, requirement: Requirement) -> str:
-    samples = ([flag_logged(judged, requirement) for judged in side] for side in test.sides)
-    before, after = (format_share(sum(int(good.sum()) for good in side), sum(map(len, side))) for side in samples)
-    sentence = N_("Según el propio sistema, los valores «sí» de «{name}» fueron {before} antes y {after} después.")
-    if requirement.kind is MetricKind.TIME:
-        sentence = N_(
-            "Según el propio sistema, los valores de «{name}» dentro de {time} fueron {before} antes y {after} después."
-        )
-    return _(sentence, name=requirement.subject, time=format_duration(requirement.value), before=before, after=after)
 
 
 def state_results(judged: JudgedRun, required: Sequence[Requirement]) -> list[str]:
@@ -218,16 +225,8 @@ def state_credit(gain: Gain) -> str:
         reasons = "; ".join(_(_OBSTACLES[obstacle]) for obstacle in gain.obstacles)
         return _("La mejora no puede atribuirse a una táctica: {reasons}.", reasons=reasons)
     if gain.change is Change.WORSE:
-        return _("Es peor que antes.")
-    return _("No hay una mejora clara: con estos datos, una diferencia así puede ser azar.")
-
-
-def _format_exposed_shares(
-    test: JudgedSides, flag_good: Callable[[JudgedRun], Flags], requirement: Requirement | None = None
-) -> Iterator[str]:
-    for side in test.sides:
-        samples = [flag_good(judged)[select_exposed(judged, requirement)] for judged in side]
-        yield format_share(sum(int(sample.sum()) for sample in samples), sum(map(len, samples)))
+        return _("Es peor que antes, y el azar no lo explica.")
+    return _(_UNPROVED[gain.observed])
 
 
 def _describe_outages(side: Side) -> str:

@@ -8,10 +8,12 @@ from pathlib import Path
 from comun.i18n import language
 from comun.i18n.language import _
 from comun.quoting import quote_argument
+from comun.text import clean
 from experimento.comparison.aspects import Aspect
 from experimento.comparison.comparability import find_differences
 from experimento.comparison.differences import compare_experiments
 from experimento.comparison.sides import find_runs_by_fault
+from experimento.comparison.system_files import list_some
 from experimento.output.terminal import shorten_path
 from experimento.reports.formats import SUMMARY
 from experimento.runs import records
@@ -20,6 +22,7 @@ from experimento.runs.models import Reconciliation
 from experimento.runs.run_folder import Run
 
 _MOST_SEARCHED = 100  # earlier folders
+_LONGEST = 1_000  # characters of the list of changes
 _DATED_NAME = "[0-9]*-[0-9]*-*"  # such names sort by time
 RunsByFault = dict[str, Run]
 
@@ -36,11 +39,13 @@ def suggest_comparison(folder: Path) -> str:
     latest_folder, latest_runs = next(earlier_tests, (folder, runs))
     changed = _find_changes(latest_runs, runs)
     by_fault = [compare_experiments([latest_runs[fault]], [run]) for fault, run in runs.items()]
-    of_system = [differences for differences in by_fault if differences.files or differences.of_system]
-    if Aspect.SETTINGS in changed or not all(differences.is_only_experiment_file for differences in of_system):
-        what = _("El sistema cambió desde la última prueba como esta.")
-    elif of_system:
-        what = _("El archivo del experimento cambió desde la última prueba como esta.")
+    names = [name for differences in by_fault for name in differences.files]
+    names += [difference.name for differences in by_fault for difference in differences.of_system]
+    if names:
+        listed = clean(list_some(list(dict.fromkeys(names))), _LONGEST)
+        what = _("Desde la última prueba como esta cambió: {names}.", names=listed)
+    elif Aspect.SETTINGS in changed:
+        what = _("Los ajustes cambiaron desde la última prueba como esta.")
     else:
         return ""
     sentence = _("{what} Para ver el antes y el después en una página:", what=what)

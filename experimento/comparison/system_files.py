@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from comun.i18n.figures import count
 from comun.i18n.language import _
 from experimento.runs.models import SystemFiles
 from experimento.runs.run_folder import Run
@@ -40,15 +41,17 @@ def iter_uncompared_files(runs: Sequence[Run]) -> Iterator[str]:
     keyed = {name for files in recorded for name in files.get("keyed_digests", ())}
     written = {name for files in recorded for name in files.get("written", ())}
     if with_other_keys := [name for name in names if name in keyed and _lack_common_key(recorded, name)]:
-        yield _("{files}, con secretos y sin una clave común (VAR_DIR/digest.key)", files=_name_some(with_other_keys))
+        yield _("{files}, con secretos y sin una clave común (VAR_DIR/digest.key)", files=list_some(with_other_keys))
     if too_large := [name for name in names if name in oversized]:
-        yield _("{files}, por su tamaño", files=_name_some(too_large))
+        yield _("{files}, por su tamaño", files=list_some(too_large))
     if written:
-        yield _("{files}, que cambió durante la carga", files=_name_some(sorted(written)))
+        yield _("{files}, que cambió durante la carga", files=list_some(sorted(written)))
 
 
-def _name_some(names: Sequence[str]) -> str:
-    return ", ".join(names[:_MOST_NAMED]) + ("…" if len(names) > _MOST_NAMED else "")
+def list_some(names: Sequence[str]) -> str:
+    """Return the first names, and the number of the others."""
+    listed = ", ".join(names[:_MOST_NAMED])
+    return listed if len(names) <= _MOST_NAMED else f"{listed} {_('y {n} más', n=count(len(names) - _MOST_NAMED))}"
 
 
 def _list_recorded(runs: Sequence[Run]) -> list[SystemFiles]:

@@ -8,6 +8,7 @@ from comun.i18n.figures import count, percent
 from comun.i18n.language import _
 from experimento.comparison import report
 from experimento.comparison.caveats import SIDE_TITLES, label_notes
+from experimento.comparison.conclusion import label_figure
 from experimento.comparison.judged import JudgedRun, JudgedSides, pick_worst_run
 from experimento.comparison.opening import Row, list_requirement_rows, quote
 from experimento.comparison.statements import format_share
@@ -68,7 +69,7 @@ def _build_share_row(test: JudgedSides, subject: Literal["service", "reported"])
             return format_share(share["good"], share["total"], is_served=is_served)
         return percent(wording.round_service_ratio(judged.summary) if is_served else share["ratio"])
 
-    return _build_row(report.label_figure((subject, None)), test, format_cell)
+    return _build_row(label_figure((subject, None)), test, format_cell)
 
 
 def build_latency_section(test: JudgedSides) -> Section:
@@ -116,7 +117,7 @@ def _build_served_row(test: JudgedSides, stage: str, rank: str) -> Row:
     def format_latency(judged: JudgedRun) -> str:
         return format_duration(compute_served_percentiles(judged.measures, stage).get(rank))
 
-    title = report.label_figure((stage, _("{rank} de las servidas", rank=rank)), test.after[0].measures.request)
+    title = label_figure((stage, _("{rank} de las servidas", rank=rank)), test.after[0].measures.request)
     return [*_build_row(title, test, format_latency), ""]
 
 
@@ -137,7 +138,7 @@ def _build_latency_row(test: JudgedSides, figure: Figure) -> Row:
         difference = _("{difference} (puede ser azar)", difference=difference)
     elif figure.change is Change.UNKNOWN and isfinite(change):
         difference = _("{difference} (pocos datos)", difference=difference)
-    title = report.label_figure((figure.subject, figure.rank), figure.request)
+    title = label_figure((figure.subject, figure.rank), figure.request)
     return [*_build_row(title, test, format_latency), difference]
 
 

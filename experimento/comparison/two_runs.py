@@ -6,7 +6,8 @@ Two runs cannot reveal run-to-run noise. `repetition` accounts for it by compari
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
-from math import inf, isfinite, sqrt
+from math import inf, isfinite, log, sqrt
+from statistics import NormalDist
 
 import numpy as np
 
@@ -21,8 +22,8 @@ FAMILY_ALPHA = 0.05  # family-wise error rate: probability of any false change b
 # Minimum effective sample size for an interval. A small effective size is itself poorly estimated: with a minimum of
 # 30, equivalent runs of 1,000 requests with autocorrelation 0.95 and 0.99 differed in 5 % and 8 % of pairs.
 LEAST_WORTH = 50
-_STAND_IN_FACTOR = 4  # more than a median's 2: a stand-in may be the slowest served request, which doubles by chance
-_LEADING = {(stage, rank) for stage in CLIENT_STAGES for rank in ("p50", USUAL_TAIL)}
+_MAIN_RANKS = ("p50", USUAL_TAIL)
+_MARGIN = 2  # of an advised sample, since the next run's requests may depend more on each other
 
 RANKS = {name: share for name, share in PERCENTILES.items() if share < 1000}  # a maximum has no interval
 _LOGGED = "measure."  # precedes the name of a `[[measure]]` in a figure's subject
@@ -60,6 +61,7 @@ class FigureEstimate:
 
     value: float
     interval: Interval
+    needed: int = 0  # the sample that would bound the interval, if this one is too small
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,7 @@ class Figure:
     change: Change
     detectable: float | None = None  # difference detectable with 80 % power; repeated runs only
     request: str = ""  # name of the request, if the system under test is not the suite
+    needed: int = 0  # the sample of each run that would bound the difference; 0 if that is not what it lacks
 
 
 def compare_two_runs(before: Measures, after: Measures) -> list[Figure]:
@@ -120,25 +123,27 @@ def find_stand_ins(figures: Sequence[Figure]) -> list[Figure]:
     return stand_ins
 
 
-def find_undecided(figures: Sequence[Figure]) -> list[Figure]:
-    """Return the important figures whose change is UNKNOWN.
-
-    These are service availability, a primary percentile that is infinite on one side only, a primary median that
-    differs by more than a factor of two, and a stand-in for the p99 that differs by more than _STAND_IN_FACTOR.
-    """
+def list_main_figures(figures: Sequence[Figure]) -> list[Figure]:
+    """Return the shares, and the p50 and p99 of what a client waits for and of each measure, or the p99's stand-in."""
     stand_ins = find_stand_ins(figures)
 
-    def is_important(figure: Figure) -> bool:
-        if figure.subject == "service" or figure.subject.endswith(_YES):
-            return True
-        lower, higher = sorted((figure.before, figure.after))
-        if figure in stand_ins and higher > _STAND_IN_FACTOR * lower:
-            return True
-        if (figure.subject, figure.rank) not in _LEADING and not get_measure_name(figure.subject):
-            return False
-        return isfinite(lower) != isfinite(higher) or (figure.rank == "p50" and higher > 2 * lower)
+    def is_main(figure: Figure) -> bool:
+        is_hop = figure.subject not in CLIENT_STAGES and not get_measure_name(figure.subject)
+        return figure.rank is None or figure in stand_ins or (figure.rank in _MAIN_RANKS and not is_hop)
 
-    return [figure for figure in figures if figure.change is Change.UNKNOWN and is_important(figure)]
+    return list(filter(is_main, figures))
+
+
+def find_undecided(figures: Sequence[Figure]) -> list[Figure]:
+    """Return the main figures whose change is UNKNOWN.
+
+    A time that is infinite on both sides has a stand-in, and the receptor's answers are neither better nor worse.
+    """
+    return [
+        figure
+        for figure in list_main_figures(figures)
+        if figure.change is Change.UNKNOWN and figure.subject != "reported" and min(figure.before, figure.after) < inf
+    ]
 
 
 def bound_difference(before: FigureEstimate, after: FigureEstimate) -> Interval:
@@ -166,7 +171,7 @@ def estimate_share(succeeded: Flags, alpha: float) -> FigureEstimate:
     interval = (
         exact(successes / effect, effective_size, alpha) if effective_size >= LEAST_WORTH else Interval(-inf, inf)
     )
-    return FigureEstimate(successes / total, interval)
+    return FigureEstimate(successes / total, interval, _size_sample(total, effect, LEAST_WORTH))
 
 
 def estimate_percentiles(values: Floats, alpha: float, ranks: Mapping[str, int] = RANKS) -> list[FigureEstimate]:
@@ -177,13 +182,33 @@ def estimate_percentiles(values: Floats, alpha: float, ranks: Mapping[str, int] 
     effects = [design_effect(values > value if isfinite(value) else np.isinf(values)) for value in estimates]
     sizes = (len(ordered) / np.array(effects)).astype(int)
     lows, highs = (binomial_quantile(chance, sizes, shares / 1000) for chance in (alpha, 1 - alpha))
-    return [
-        FigureEstimate(
-            value,
-            get_order_statistics(ordered, size, int(low), int(high)) if size >= LEAST_WORTH else Interval(-inf, inf),
+    results = []
+    for value, effect, share, size, low, high in zip(
+        estimates, effects, shares / 1000, sizes.tolist(), lows, highs + 1, strict=True
+    ):
+        interval = (
+            get_order_statistics(ordered, size, int(low), int(high)) if size >= LEAST_WORTH else Interval(-inf, inf)
         )
-        for value, size, low, high in zip(estimates, sizes.tolist(), lows, highs + 1, strict=True)
-    ]
+        least_worth = _count_values_to_bound(share, float(np.isfinite(values).mean()), alpha)
+        results.append(FigureEstimate(value, interval, _size_sample(len(values), effect, least_worth)))
+    return results
+
+
+def _count_values_to_bound(share: float, finite_share: float, alpha: float) -> float:
+    """Return how many independent values give a percentile an interval, if only `finite_share` of them are finite."""
+    # The largest of n values is a bound once the chance that all lie below the percentile, share ** n, is alpha.
+    least = max(LEAST_WORTH, log(alpha) / log(max(share, 1 - share)))
+    if not share < finite_share < 1:
+        return least
+    deviations = NormalDist().inv_cdf(1 - alpha)  # the upper bound must also stay clear of the infinite values
+    return max(least, share * (1 - share) * (deviations / (finite_share - share)) ** 2)
+
+
+def _size_sample(total: int, effect: float, least_worth: float) -> int:
+    """Return a round number of values that are worth so many independent ones; 0 if `total` already are."""
+    if int(total / effect) >= least_worth:
+        return 0
+    return int(float(f"{_MARGIN * effect * least_worth:.2g}"))
 
 
 def get_order_statistics(ordered: Floats, size: int, low: int, high: int) -> Interval:
@@ -221,7 +246,9 @@ def _compare_figure(subject: str, rank: str | None, before: FigureEstimate, afte
     change = Change.of(subject, interval)
     if change.is_real:  # single runs cannot rule out run-to-run noise
         change = Change.SHIFTED
-    return Figure(subject, rank, before.value, after.value, interval, change)
+    is_finite = isfinite(before.value) and isfinite(after.value)
+    needed = max(before.needed, after.needed) if is_finite else 0
+    return Figure(subject, rank, before.value, after.value, interval, change, needed=needed)
 
 
 def _subtract_bounds(first: float, second: float, unknown: float) -> float:

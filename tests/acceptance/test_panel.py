@@ -368,7 +368,7 @@ def test_two_marked_runs_are_compared_and_a_third_takes_the_place_of_the_first(s
     expect(page.locator("#comparison-warnings")).to_contain_text(f"{stub.runs[2]['name']}, {stub.runs[1]['name']}")
     page.get_by_role("button", name="Comparar de todos modos").click()
     expect(page.locator("#comparison-result")).to_have_text(
-        "El veredicto es «No cumple» en A, y «No concluyente» en B. Algunos tiempos son más largos en B."
+        "El veredicto es «No cumple» en A, y «No concluyente» en B. B es más lento: p95."
     )
     expect(page.locator("#comparison-a")).to_contain_text("pico")
     expect(page.locator("#comparison-main tr")).to_have_count(4)  # with the p95, which changed

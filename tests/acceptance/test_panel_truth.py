@@ -6,6 +6,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -200,7 +201,8 @@ def test_a_comparison_gives_both_verdicts_and_a_plain_sentence(suite: Suite, vis
     for name in ("one", "two"):
         find_run(page, name).get_by_role("checkbox").check()
     page.locator("#compare").click()
-    expect(result).to_contain_text("Both have the verdict “Met”. Their figures show no difference")
+    expect(result).to_contain_text("Both have the verdict “Met”. Too little data to tell: Service availability")
+    expect(result).to_contain_text("requests: use --requests")
     page.go_back()
     expect(page.locator("#comparison")).to_be_hidden()
 
@@ -210,9 +212,33 @@ def test_a_comparison_gives_both_verdicts_and_a_plain_sentence(suite: Suite, vis
     expect(page.locator("#comparison-warnings")).to_contain_text("5 ≠ 6")
     expect(page.locator("#comparison")).not_to_contain_text("--anyway")
     page.get_by_role("button", name="Compare anyway").click()
-    expect(result).to_contain_text("The verdict is “Met” in A, and “Not met” in B. Their figures show no difference")
+    expect(result).to_contain_text("The verdict is “Met” in A, and “Not met” in B. Too little data to tell")
     expect(result).to_be_focused()
     assert serious_faults(page) == []
+
+
+def test_a_pause_during_a_run_is_not_denied_by_the_panel_the_page_or_the_terminal(suite, visit):
+    load = ("load", "--threads", "20", "--requests", "20", "--pause", "0.2")
+    runs = Path(suite.env["RUNS_DIR"])
+    suite.run(*load, "--name", "calm")
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(suite.run, *load, "--name", "paused")
+        wait_until(lambda: any(path.stat().st_size for path in runs.glob("*-paused/records.jsonl")), 60)
+        with paused(suite.pid("callcenter")):
+            time.sleep(3)  # the length of the fault
+    (before,), (after,) = (runs.glob(f"*-{name}") for name in ("calm", "paused"))
+    done = suite.run("compare", str(before), str(after), "--lang", "en")
+    conclusion = " ".join(done.stdout.splitlines()[-1].split())
+
+    assert done.returncode == 2
+    assert re.search(r"End to end \(B is slower|End to end, p99 \(rose from", conclusion), conclusion
+    page = open_panel(visit, suite)
+    for name in ("calm", "paused"):
+        find_run(page, name).get_by_role("checkbox").check()
+    page.locator("#compare").click()
+    expect(page.locator("#comparison-result")).to_contain_text(conclusion)
+    page.goto((after / "compare.html").as_uri())
+    expect(page.locator("main")).to_contain_text(conclusion)
 
 
 def test_a_spanish_fault_run_has_english_pages(suite: Suite, visit: Visit) -> None:

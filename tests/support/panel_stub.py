@@ -428,7 +428,8 @@ class PanelStub:
                 ("p99", 212_000, None, "unknown"),
             )
         ]
-        return jsonify(exit=2, warnings=[], figures=[{**service, "change": "none"}, *times], scope="…")
+        figures = [{**service, "change": "none"}, *times]
+        return jsonify(exit=2, warnings=[], figures=figures, conclusion="B es más lento: p95", scope="…")
 
     def _status(self) -> Response:
         if self.answer == "refused":

@@ -5,7 +5,7 @@ import { describeVerdict } from './run_labels.js';
 
 const INCOMPARABLE = 4; // exit code of a comparison of runs under different conditions
 const CHANGES = { // [status that sets the colour and icon, label]
-  none: ['same', _('sin cambio real')],
+  none: ['same', _('sin cambio demostrado')],
   better: ['met', _('mejor')],
   worse: ['not_met', _('peor')],
   shifted: ['shifted', _('distinto')],
@@ -25,7 +25,7 @@ export async function compare(a, b, anyway = 0) {
   const [response, body] = await get(`api/comparison?${new URLSearchParams({ a: a.name, b: b.name, anyway })}`);
   if (mine !== request) return;
   if (response.ok) {
-    const [status, sentence] = conclusion(body);
+    const [status, sentence] = describe(body);
     const verdicts = { a: describeVerdict(a) ?? _('Sin juzgar'), b: describeVerdict(b) ?? _('Sin juzgar') };
     const agree = verdicts.a === verdicts.b;
     const opening = agree ? _('Veredicto de las dos: «{a}».', verdicts) : _('El veredicto es «{a}» en A, y «{b}» en B.', verdicts);
@@ -37,22 +37,12 @@ export async function compare(a, b, anyway = 0) {
 
 const hasChanged = ({ change }) => change !== 'none' && change !== 'unknown';
 
-/** Return the status of a comparison, and what differs in plain words. */
-function conclusion({ exit, figures }) {
+/** Return the status of a comparison, and its conclusion as `compare` words it. */
+function describe({ exit, figures, conclusion }) {
   if (exit === INCOMPARABLE) return ['silent', _('Sus cifras no se comparan, porque no se hicieron en las mismas condiciones.')];
   if (!figures.length) return ['silent', _('Sus cifras no se pudieron comparar.')];
-  const changed = figures.filter(hasChanged);
-  if (!changed.length && exit) return ['silent', _('Sus cifras no muestran ninguna diferencia, pero faltan datos para descartarla.')];
-  if (!changed.length) return ['same', _('Sus cifras no muestran ninguna diferencia.')];
-  const shares = changed.filter(({ rank }) => !rank).map((figure) =>
-    _('{title}: {a} en A, y {b} en B.', { title: figure.title, a: amount(figure, figure.before), b: amount(figure, figure.after) }));
-  const isSlower = changed.filter(({ rank }) => rank).map(({ before, after }) => (after ?? Infinity) > (before ?? Infinity));
-  return ['shifted', [...shares, ...(isSlower.length ? [compareTimes(isSlower)] : [])].join(' ')];
-}
-
-function compareTimes(isSlower) {
-  if (isSlower.every(Boolean)) return _('Algunos tiempos son más largos en B.');
-  return isSlower.includes(true) ? _('Unos tiempos son más largos en B, y otros más cortos.') : _('Algunos tiempos son más cortos en B.');
+  if (figures.some(hasChanged)) return ['shifted', `${conclusion}.`];
+  return [exit ? 'silent' : 'same', `${conclusion}.`];
 }
 
 function show({ exit, figures, warnings, scope = '' }, status, text) {

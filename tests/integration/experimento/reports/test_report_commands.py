@@ -396,14 +396,15 @@ def test_ports_paths_and_metadata_missing_from_old_runs_do_not_prevent_a_compari
 
 
 def test_two_runs_are_compared(folder: Path, tmp_path: Path) -> None:
-    same = write_run(make_run(500, seed=2), tmp_path / "igual")
+    same = [write_run(make_run(1_500, seed=seed), tmp_path / f"igual-{seed}") for seed in (1, 2)]
     slower = write_run(make_run(500, seed=3, slowness=2), tmp_path / "lento")
-    found = compare(folder, same)
+    found = compare(*same)
     assert found.return_value is Exit.MET
-    assert found.output.endswith("Sin cambio real\n")
+    assert found.output.splitlines()[-1].startswith("Ningún cambio demostrado")
+    assert compare(folder, same[1]).return_value is Exit.INCONCLUSIVE  # 500 requests give the p99 no interval
     outage = write_run(make_run(500, seed=4, fails=lambda number: 100 <= number < 300), tmp_path / "corte")
     told = compare(folder, outage)
-    assert (told.return_value, "No se puede decir: Disponibilidad del servicio" in told.output) == (
+    assert (told.return_value, "por falta de datos: Disponibilidad del servicio" in told.output) == (
         Exit.INCONCLUSIVE,
         True,
     )
@@ -450,7 +451,7 @@ def test_the_conclusion_of_a_comparison_is_coloured(folder: Path, tmp_path: Path
     figures = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(other)))
     shown = comparison_report.render_text("a", "b", figures, lambda text, name: f"<{name}>{text}")
     assert "\n<yellow>Difiere" in shown
-    same = compare_figures(measure_run(run_folder.read_run(folder)), measure_run(run_folder.read_run(folder)))
+    same = compare_figures(*[measure_run(make_run(1_500))] * 2)
     assert "\n<green>" in comparison_report.render_text("a", "a", same, lambda text, name: f"<{name}>{text}")
 
 

@@ -187,7 +187,7 @@ def test_the_suggested_command_works_as_pasted(tmp_path: Path, change: dict[str,
     words = shlex.split(suggest_comparison(after).partition(" compare ")[2])
     assert (words[:2], words[3::2]) == ([str(before), str(after)], aspects)
     assert compare(before, after).return_value is Exit.INCOMPARABLE
-    assert compare(*words).return_value is Exit.MET
+    assert compare(*words).return_value is Exit.INCONCLUSIVE  # compared, with too few requests for a p99
     assert not suggest_comparison(before)
 
 
@@ -200,7 +200,7 @@ def test_a_fault_is_suggested_with_the_last_run_of_the_same_faults(tmp_path: Pat
 def test_what_an_earlier_release_did_not_record_is_no_difference(tmp_path: Path) -> None:
     old = write_finished(tmp_path / "a", made_with={"settings": {}})
     new = write_finished(tmp_path / "b", made_with={**EDITED, "services": {"spare": "celery worker"}})
-    assert compare(old, new).return_value is Exit.MET
+    assert compare(old, new).return_value is Exit.INCONCLUSIVE  # and not INCOMPARABLE
 
 
 def test_a_longer_time_to_recover_is_not_shown_as_a_gain(tmp_path: Path) -> None:
@@ -233,10 +233,37 @@ def test_an_edit_of_only_the_experiment_file_is_no_change_of_the_system(tmp_path
     write("1-1-load", "celery worker", commit="c0ffee")
     assert not suggest_comparison(write("1-2-load", "celery worker", commit="c0ffee", changes="a comment"))
     suggestion = suggest_comparison(write("1-3-load", "./worker.sh", commit="c0ffee", changes="the key"))
-    assert suggestion.startswith("El archivo del experimento cambió")
+    assert suggestion.startswith("Desde la última prueba como esta cambió: start del proceso «worker».")
+
+
+def test_the_suggestion_names_the_files_that_changed(tmp_path):
+    def write(name, **digests):
+        files = {
+            "digests": {"app.py": "1", "plot.sh": "1", "other.toml": "1"} | digests,
+            "left_out": [],
+            "is_cut": False,
+        }
+        return write_finished(tmp_path / name, experiment="shop", system_files=files)
+
+    write("1-1-load")
+    suggestion = suggest_comparison(write("1-2-load", **{"plot.sh": "2", "other.toml": "2"}))
+
+    assert suggestion.startswith("Desde la última prueba como esta cambió: other.toml, plot.sh.")
+
+
+def test_the_page_says_that_a_share_fell_and_has_the_conclusion_of_the_terminal(tmp_path):
+    before = make_run(100, available=1, fails=lambda number: number < 24)
+    after = make_run(100, available=1, fails=lambda number: number < 50)
+
+    page = show(tmp_path, before, after)
+    conclusion = json.loads(compare(tmp_path / "a", tmp_path / "b", "--format", "json").stdout)["conclusion"]
+
+    assert "La cifra empeora, pero eso no está demostrado" in page
+    assert "Disponibilidad del servicio (baja de 76\u202f% a 50\u202f%)" in conclusion
+    assert " ".join(conclusion.split()) in page
 
 
 def test_two_copies_of_a_system_without_a_name_are_comparable(tmp_path: Path) -> None:
     entries = [{"key": "put.url", "value": "http://127.0.0.1:8000/"}]
     runs = [write_finished(tmp_path / name, experiment=name, experiment_file=entries) for name in ("before", "after")]
-    assert compare(*runs).return_value is Exit.MET
+    assert compare(*runs).return_value is Exit.INCONCLUSIVE  # and not INCOMPARABLE

@@ -101,9 +101,33 @@ def test_two_runs_of_the_same_system_show_no_real_change() -> None:
     assert len(figures) == 37
     assert {figure.change for figure in figures.values()} == {Change.NONE, Change.UNKNOWN}
     assert {rank for (_, rank), figure in figures.items() if figure.change is Change.UNKNOWN} == {"p99", "p99.9"}
-    assert not find_undecided(
-        list(figures.values())
-    )  # neither run says how long its slowest took, and none says it is infinite
+    undecided = find_undecided(list(figures.values()))
+    assert [(figure.subject, figure.rank) for figure in undecided] == [("get", "p99"), ("end_to_end", "p99")]
+
+
+@pytest.mark.parametrize("failing", [0, 0.025, 0.12])
+def test_calm_runs_with_too_little_data_get_the_load_that_compares_them(failing):
+    def conclude(size):
+        runs = [make_run(size, seed=seed, fails=lambda number: number * failing % 1 < failing) for seed in (1, 2)]
+        plan = {"model": "closed", "threads": 20}
+        return json.loads(render_json("a", "b", compare_two_runs(*map(measure_run, runs)), plan=plan))["conclusion"]
+
+    too_short = conclude(100)
+    requests_per_thread = int(too_short.rpartition("use --requests ")[2])
+
+    assert too_short.startswith("No se puede decir, por falta de datos: ")
+    assert conclude(20 * requests_per_thread).startswith("Ningún cambio demostrado. El mayor cambio observado")
+
+
+def test_a_pause_that_only_the_p99_shows_is_not_denied():
+    calm = measure_run(make_run(400))
+    pause = 8e6 * (np.arange(400) // 20 == 10)
+    paused = replace(calm, stages=calm.stages | {"end_to_end": calm.stages["end_to_end"] + pause})
+
+    conclusion = render_text("a", "b", compare_two_runs(calm, paused)).splitlines()[-1]
+
+    assert conclusion.startswith("No se puede decir, por falta de datos: ")
+    assert re.search(r"no está demostrado: De extremo a extremo, p99 \(sube de \S+\sms a 8,01\ss\)", conclusion)
 
 
 def test_of_one_long_outage_it_says_that_the_service_cannot_be_told() -> None:
@@ -111,7 +135,7 @@ def test_of_one_long_outage_it_says_that_the_service_cannot_be_told() -> None:
     figures = compared(make_run(1000, seed=1), make_run(1000, seed=2, fails=lambda number: 300 <= number < 700))
     assert figures["service", None].change is Change.UNKNOWN
     assert figures["service", None] in find_undecided(list(figures.values()))
-    assert "No se puede decir: Disponibilidad del servicio" in render_text("A", "B", list(figures.values()))
+    assert "por falta de datos: Disponibilidad del servicio" in render_text("A", "B", list(figures.values()))
 
 
 def test_two_single_runs_may_differ_but_neither_is_said_to_be_better_or_worse() -> None:
@@ -207,7 +231,7 @@ def test_a_terminal_leads_with_what_differs_and_counts_the_rest(slower):
     whole, folded = (render_text("a", "b", figures, folds=folds) for folds in (False, True))
     all_signs, signs = (re.findall("^([=✓✕≠?])  ", text, re.MULTILINE) for text in (whole, folded))
     assert signs == [sign for sign in all_signs if sign not in "=?"] + ["=", "="]
-    assert f"{all_signs.count('=') - 2} sin cambio y {all_signs.count('?')} sin datos" in folded
+    assert f"{all_signs.count('=') - 2} sin cambio demostrado y {all_signs.count('?')} sin datos" in folded
     assert folded.splitlines()[-1] == whole.splitlines()[-1]
 
 
@@ -257,37 +281,40 @@ def test_the_table_says_what_changed_and_by_how_much() -> None:
     slow = make_run(600, seed=2, slowness=2)
     text = render_text("antes", "después", compare_two_runs(measure_run(make_run(600)), measure_run(slow)))
     assert text.startswith("A: antes\nB: después\n")
-    assert text.splitlines()[-1].startswith("Difiere más de lo que explica el muestreo: GET /status (p50, p90, p95")
+    assert text.splitlines()[-1].startswith(
+        "Difiere más de lo que explica el muestreo: GET /status (B es más lento: p50"
+    )
     assert "≠  De extremo a extremo, p50" in text
     assert "[-∞; +∞]" in text
 
 
 def test_the_comment_for_a_pull_request_folds_what_did_not_change() -> None:
-    figures = compare_two_runs(measure_run(make_run(300)), measure_run(make_run(300, seed=2)))
+    figures = compare_two_runs(measure_run(make_run(1_500)), measure_run(make_run(1_500, seed=2)))
     text = FORMATS["markdown"]("antes", "después", figures)
-    assert text.startswith("## Sin cambio real\n")
+    assert text.startswith("## Ningún cambio demostrado\n")
     assert text.count("\n| =") + text.count("\n| ?") == len(figures)
     assert text.index("<details>") < text.index("| = |")
 
 
 def test_the_json_has_every_figure_and_null_for_infinity() -> None:
-    figures = compare_two_runs(measure_run(make_run(300)), measure_run(make_run(300, seed=2)))
+    figures = compare_two_runs(measure_run(make_run(1_500)), measure_run(make_run(1_500, seed=2)))
     document = json.loads(render_json("antes", "después", figures), parse_constant=pytest.fail)
     assert [(row["before"], row["after"]) for row in document["figures"]] == [(f.before, f.after) for f in figures]
     assert any(row["high"] is None for row in document["figures"])
-    assert (document["conclusion"], document["text"]) == ("Sin cambio real", render_text("antes", "después", figures))
+    assert document["text"] == render_text("antes", "después", figures)
+    assert document["conclusion"] == document["text"].splitlines()[-1]
 
 
 def test_runs_without_a_common_figure_say_so() -> None:
     assert "no tienen ninguna cifra en común" in render_text("a", "b", [])
 
 
-def test_a_median_that_seems_to_be_another_one_and_cannot_be_told_is_said() -> None:
-    def figure(rank: str, after: float) -> Figure:
-        return Figure("end_to_end", rank, 28.3, after, Interval(-inf, inf), Change.UNKNOWN)
+def test_each_main_time_without_an_interval_is_undecided_however_little_it_moved() -> None:
+    def figure(rank: str, before: float, after: float) -> Figure:
+        return Figure("end_to_end", rank, before, after, Interval(-inf, inf), Change.UNKNOWN)
 
-    told = [figure("p50", 57.0), figure("p50", 56.0), figure("p99", 2_050.0), figure("p99", inf)]  # twice as much
-    assert find_undecided(told) == [told[0], told[3]]
+    main = [figure("p50", 28.3, 28.4), figure("p99", 28.3, 2_050.0), figure("p99", 28.3, inf)]
+    assert find_undecided([*main, figure("p99.9", 28.3, 2_050.0), figure("p50", inf, inf)]) == main
 
 
 def test_three_runs_a_side_show_what_a_retry_buys() -> None:

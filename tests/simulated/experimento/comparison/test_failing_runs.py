@@ -96,10 +96,12 @@ def test_the_hop_that_stalls_is_named():
 
 @pytest.mark.parametrize(("size", "failing"), [(400, 0.025), (80, 0.025), (400, 0.12), (400, 0.62)])
 @pytest.mark.parametrize("stalls", [True, False])
-def test_two_single_runs_pass_only_without_the_stall(tmp_path, size, failing, stalls):
+def test_two_single_runs_never_hide_a_stall(tmp_path, size, failing, stalls):
     before = make_failing_run(1, failing, size=size)
     after = make_failing_run(2, failing, stalls=stalls, size=size)
-    assert compare(tmp_path, [before], [after]).return_value is (Exit.INCONCLUSIVE if stalls else Exit.MET)
+    result = compare(tmp_path, [before], [after])
+    assert result.return_value is Exit.INCONCLUSIVE  # without the stall, their tails have no interval
+    assert bool(re.search(r"B es más lento|sube de \S+\sms a \S+\ss\)", result.stdout)) is stalls
 
 
 @pytest.mark.parametrize("failing", [0.025, 0.12, 0.62])

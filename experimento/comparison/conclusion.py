@@ -1,0 +1,123 @@
+"""Word what a comparison saw, and what it cannot tell. The terminal, the page and the panel all show these sentences.
+
+None says that there is no difference, because every interval leaves room for one.
+"""
+
+from collections.abc import Iterator, Sequence
+from math import ceil, isfinite
+
+from comun.i18n.figures import count, percent, round_share
+from comun.i18n.language import N_, _
+from experimento.comparison.repetition import Key
+from experimento.comparison.two_runs import Change, Figure, find_undecided, get_measure_name, list_main_figures
+from experimento.judgement.wording import get_stage_title
+from experimento.output.document import Text, Untrusted, interpolate, join
+from experimento.runs.models import RunPlan
+from experimento.stats.formatting import format_duration
+
+_TITLES = {"service": N_("Disponibilidad del servicio"), "reported": N_("Disponible, según el receptor")}
+_PROVED = {
+    Change.WORSE: N_("Empeora: {figures}"),
+    Change.BETTER: N_("Mejora: {figures}"),
+    Change.SHIFTED: N_("Difiere más de lo que explica el muestreo: {figures}"),
+}
+
+
+def state_conclusion(figures: Sequence[Figure], plan: RunPlan | None = None) -> list[Text]:
+    """Return the sentences, without their periods. The first can stand alone. `plan` is that of the later run."""
+    if not figures:
+        return [_("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")]
+    undecided = find_undecided(figures)
+    findings = list(_iter_proved_changes(figures))
+    is_any_proved = bool(findings)
+    if undecided:
+        findings.append(
+            interpolate(_("No se puede decir, por falta de datos: {figures}"), figures=_name_all(undecided))
+        )
+    sentences = [join("; ", findings) or _("Ningún cambio demostrado")]
+    if largest := _pick_largest_changes(undecided if is_any_proved else list_main_figures(figures)):
+        template = _("El mayor cambio observado, que no está demostrado: {changes}")
+        sentences.append(interpolate(template, changes=join("; ", map(_describe_change, largest))))
+    return sentences if is_any_proved else [*sentences, *_iter_advice(undecided, plan or {})]
+
+
+def _iter_proved_changes(figures: Sequence[Figure]) -> Iterator[Text]:
+    for change, sentence in _PROVED.items():
+        changed = [figure for figure in figures if figure.change is change]
+        if changed:
+            yield interpolate(_(sentence), figures=_name_all(changed, with_direction=change is Change.SHIFTED))
+
+
+def _name_all(figures: Sequence[Figure], *, with_direction: bool = False) -> Text:
+    """List figures with the percentiles of each stage together, as in "GET / (B is slower: p50, p90)"."""
+    groups: dict[tuple[str, bool], list[Figure]] = {}
+    for figure in figures:
+        groups.setdefault((figure.subject, with_direction and figure.after > figure.before), []).append(figure)
+    names: list[Text] = []
+    for (subject, has_risen), group in groups.items():
+        detail = ", ".join(figure.rank for figure in group if figure.rank)
+        if with_direction and detail:
+            detail = _(N_("B es más lento: {ranks}") if has_risen else N_("B es más rápido: {ranks}"), ranks=detail)
+        elif with_direction:
+            detail = _describe_values(group[0])
+        name = label_figure((subject, None), group[0].request)
+        names.append([name, f" ({detail})"] if detail else name)
+    return join(", ", names)
+
+
+def _pick_largest_changes(figures: Sequence[Figure]) -> list[Figure]:
+    """Return the share and the time that moved most. Points and milliseconds have no common scale."""
+    moved = [figure for figure in figures if figure.before != figure.after]
+    shares = [figure for figure in moved if figure.rank is None]
+    times = [figure for figure in moved if figure.rank]
+    return [max(kind, key=lambda figure: abs(figure.after - figure.before)) for kind in (shares, times) if kind]
+
+
+def _describe_change(figure: Figure) -> Text:
+    return [label_figure((figure.subject, figure.rank), figure.request), f" ({_describe_values(figure)})"]
+
+
+def _describe_values(figure: Figure) -> str:
+    before, after = (format_value((figure.subject, figure.rank), value) for value in (figure.before, figure.after))
+    sentence = N_("sube de {before} a {after}") if figure.after > figure.before else N_("baja de {before} a {after}")
+    return _(sentence, before=before, after=after)
+
+
+def _iter_advice(undecided: Sequence[Figure], plan: RunPlan) -> Iterator[Text]:
+    """Yield the size of the runs that would give these figures an interval."""
+    needed_by_measure: dict[str, int] = {}  # "" stands for the requests
+    for figure in undecided:
+        name = get_measure_name(figure.subject)
+        if figure.needed:
+            needed_by_measure[name] = max(needed_by_measure.get(name, 0), figure.needed)
+    for name, needed in needed_by_measure.items():
+        if name:
+            yield Untrusted(_("Hacen falta unos {n} valores de «{name}» por ejecución", n=count(needed), name=name))
+        elif option := _spell_length(plan, needed):
+            yield _("Hacen falta unas {n} peticiones por ejecución: use {option}", n=count(needed), option=option)
+        else:
+            yield _("Hacen falta unas {n} peticiones por ejecución", n=count(needed))
+
+
+def _spell_length(plan: RunPlan, requests: int) -> str:
+    """Return the option that makes a load so long; "" for a shape or a replay."""
+    if plan.get("model") == "closed" and (threads := plan.get("threads")):
+        return f"--requests {ceil(requests / threads)}"
+    rate = plan.get("rate")
+    return f"--duration {ceil(requests / rate)}s" if rate and not (plan.get("shape") or plan.get("replay")) else ""
+
+
+def label_figure(key: Key, request: str = "") -> Text:
+    """Return a figure's title. `request` names the request when the system under test is not the suite."""
+    subject, rank = key
+    name: Text = _(_TITLES[subject]) if subject in _TITLES else Untrusted(get_stage_title(subject, request))
+    if measure := get_measure_name(subject):
+        name = Untrusted(_("«{name}», según el sistema", name=measure))
+    return (name, f", {rank}") if rank else name
+
+
+def format_value(key: Key, figure: float) -> str:
+    subject, rank = key
+    if rank is None:
+        return percent(round_share(figure, 1) if subject == "service" else figure)
+    return format_duration(figure) if isfinite(figure) else "∞"
