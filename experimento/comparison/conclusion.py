@@ -28,41 +28,44 @@ def state_conclusion(figures: Sequence[Figure], plan: RunPlan | None = None) -> 
     if not figures:
         return [_("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")]
     undecided = find_undecided(figures)
-    findings = list(_iter_proved_changes(figures))
-    is_any_proved = bool(findings)
+    proved = join("; ", _iter_proved_changes(figures))
+    sentences = [proved] if proved else []
     if undecided:
-        findings.append(
+        sentences.append(
             interpolate(_("No se puede decir, por falta de datos: {figures}"), figures=_name_all(undecided))
         )
-    sentences = [join("; ", findings) or _("Ningún cambio demostrado")]
-    if largest := _pick_largest_changes(undecided if is_any_proved else list_main_figures(figures)):
-        template = _("El mayor cambio observado, que no está demostrado: {changes}")
+    sentences = sentences or [_("Ningún cambio demostrado")]
+    unproved = [figure for figure in list_main_figures(figures) if not figure.change.is_real]
+    if largest := _pick_largest_changes(unproved):
+        template = _("El mayor cambio observado sin demostrar: {changes}")
         sentences.append(interpolate(template, changes=join("; ", map(_describe_change, largest))))
-    return sentences if is_any_proved else [*sentences, *_iter_advice(undecided, plan or {})]
+    return sentences if proved else [*sentences, *_iter_advice(undecided, plan or {})]
 
 
 def _iter_proved_changes(figures: Sequence[Figure]) -> Iterator[Text]:
     for change, sentence in _PROVED.items():
-        changed = [figure for figure in figures if figure.change is change]
-        if changed:
-            yield interpolate(_(sentence), figures=_name_all(changed, with_direction=change is Change.SHIFTED))
+        if changed := [figure for figure in figures if figure.change is change]:
+            names = join("; ", _iter_directions(changed)) if change is Change.SHIFTED else _name_all(changed)
+            yield interpolate(_(sentence), figures=names)
 
 
-def _name_all(figures: Sequence[Figure], *, with_direction: bool = False) -> Text:
-    """List figures with the percentiles of each stage together, as in "GET / (B is slower: p50, p90)"."""
-    groups: dict[tuple[str, bool], list[Figure]] = {}
+def _iter_directions(figures: Sequence[Figure]) -> Iterator[Text]:
+    """Yield each share with its values, and then the times that rose, and those that fell."""
+    yield from (_describe_change(figure) for figure in figures if figure.rank is None)
+    times = [figure for figure in figures if figure.rank]
+    if slower := [figure for figure in times if figure.after > figure.before]:
+        yield interpolate(_("B es más lento en {figures}"), figures=_name_all(slower))
+    if faster := [figure for figure in times if figure.after <= figure.before]:
+        yield interpolate(_("B es más rápido en {figures}"), figures=_name_all(faster))
+
+
+def _name_all(figures: Sequence[Figure]) -> Text:
+    """List figures with the percentiles of each stage together, as in "GET / (p50, p90)"."""
+    ranks_by_name: dict[Text, list[str]] = {}
     for figure in figures:
-        groups.setdefault((figure.subject, with_direction and figure.after > figure.before), []).append(figure)
-    names: list[Text] = []
-    for (subject, has_risen), group in groups.items():
-        detail = ", ".join(figure.rank for figure in group if figure.rank)
-        if with_direction and detail:
-            detail = _(N_("B es más lento: {ranks}") if has_risen else N_("B es más rápido: {ranks}"), ranks=detail)
-        elif with_direction:
-            detail = _describe_values(group[0])
-        name = label_figure((subject, None), group[0].request)
-        names.append([name, f" ({detail})"] if detail else name)
-    return join(", ", names)
+        ranks = ranks_by_name.setdefault(label_figure((figure.subject, None), figure.request), [])
+        ranks += [figure.rank] if figure.rank else []
+    return join(", ", ([name, f" ({', '.join(ranks)})"] if ranks else name for name, ranks in ranks_by_name.items()))
 
 
 def _pick_largest_changes(figures: Sequence[Figure]) -> list[Figure]:
@@ -74,13 +77,10 @@ def _pick_largest_changes(figures: Sequence[Figure]) -> list[Figure]:
 
 
 def _describe_change(figure: Figure) -> Text:
-    return [label_figure((figure.subject, figure.rank), figure.request), f" ({_describe_values(figure)})"]
-
-
-def _describe_values(figure: Figure) -> str:
-    before, after = (format_value((figure.subject, figure.rank), value) for value in (figure.before, figure.after))
+    key = (figure.subject, figure.rank)
     sentence = N_("sube de {before} a {after}") if figure.after > figure.before else N_("baja de {before} a {after}")
-    return _(sentence, before=before, after=after)
+    values = _(sentence, before=format_value(key, figure.before), after=format_value(key, figure.after))
+    return [label_figure(key, figure.request), f" ({values})"]
 
 
 def _iter_advice(undecided: Sequence[Figure], plan: RunPlan) -> Iterator[Text]:

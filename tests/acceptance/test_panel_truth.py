@@ -231,7 +231,7 @@ def test_a_pause_during_a_run_is_not_denied_by_the_panel_the_page_or_the_termina
     conclusion = " ".join(done.stdout.splitlines()[-1].split())
 
     assert done.returncode == 2
-    assert re.search(r"End to end \(B is slower|End to end, p99 \(rose from", conclusion), conclusion
+    assert re.search(r"B is slower in [^;]*End to end|End to end, p99 \(rose from", conclusion), conclusion
     page = open_panel(visit, suite)
     for name in ("calm", "paused"):
         find_run(page, name).get_by_role("checkbox").check()

@@ -411,7 +411,7 @@ def test_two_runs_are_compared(folder: Path, tmp_path: Path) -> None:
     assert compare(folder, slower).return_value is Exit.INCONCLUSIVE  # they differ; two runs cannot say "worse"
     out = tmp_path / "cambio.md"
     assert compare(folder, slower, "--format", "markdown", "--out", out).stdout == ""
-    assert out.read_text(encoding="utf-8").startswith("## Difiere más de lo que explica el muestreo: GET /status")
+    assert out.read_text(encoding="utf-8").startswith("## Difiere más de lo que explica el muestreo: B es más lento")
 
 
 def test_denied_or_abandoned_runs_are_not_mistaken_for_a_failing_service(folder: Path, tmp_path: Path) -> None:

@@ -127,7 +127,7 @@ def test_a_pause_that_only_the_p99_shows_is_not_denied():
     conclusion = render_text("a", "b", compare_two_runs(calm, paused)).splitlines()[-1]
 
     assert conclusion.startswith("No se puede decir, por falta de datos: ")
-    assert re.search(r"no está demostrado: De extremo a extremo, p99 \(sube de \S+\sms a 8,01\ss\)", conclusion)
+    assert re.search(r"sin demostrar: De extremo a extremo, p99 \(sube de \S+\sms a 8,01\ss\)", conclusion)
 
 
 def test_of_one_long_outage_it_says_that_the_service_cannot_be_told() -> None:
@@ -282,7 +282,7 @@ def test_the_table_says_what_changed_and_by_how_much() -> None:
     text = render_text("antes", "después", compare_two_runs(measure_run(make_run(600)), measure_run(slow)))
     assert text.startswith("A: antes\nB: después\n")
     assert text.splitlines()[-1].startswith(
-        "Difiere más de lo que explica el muestreo: GET /status (B es más lento: p50"
+        "Difiere más de lo que explica el muestreo: B es más lento en GET /status (p50"
     )
     assert "≠  De extremo a extremo, p50" in text
     assert "[-∞; +∞]" in text
