@@ -1,7 +1,7 @@
 """Render the result of a capacity search as text, a table, JSON and HTML."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -54,7 +54,8 @@ _ENDS = {  # `summarize_search` reports the other endings
     SearchEnd.HIGHEST: N_("La búsqueda terminó en la mayor carga permitida (--highest)."),
     SearchEnd.LOWEST: N_("La búsqueda terminó: tampoco cumple la menor carga posible."),
     SearchEnd.PROBES: N_(
-        "Se acabaron las pruebas (--probes): lo más probable es que el límite esté entre {low} y {high}."
+        "Se acabaron las pruebas (--probes): lo más probable es que el límite esté entre {low} y {high}, ya que "
+        "una prueba suelta puede fallar por azar."
     ),
 }
 
@@ -119,6 +120,8 @@ def summarize_search(
         lines.append(_("El propio generador fue el límite: la capacidad del sistema puede ser mayor."))
     if found.end is SearchEnd.PROBES and found.proven is None and not found.is_unknown:
         lines.append(_("Se acabaron las pruebas. Repita la búsqueda con un --start menor o con más --probes."))
+    elif found.end is SearchEnd.PROBES and all(probe.met for probe in found.probes):
+        lines.append(_("Se acabaron las pruebas (--probes) sin que fallara ninguna: el límite puede ser mucho mayor."))
     elif found.end in _ENDS and not found.is_unknown:
         low, high = found.likely
         lines.append(_(_ENDS[found.end], share=percent(TOLERANCE), low=count(low), high=count(high)))
@@ -254,7 +257,9 @@ def build_report(
         draw(_CHARTS, "throughput", law is not None, knee is not None, axis),
     ]
     probes = list(zip(found.probes, done, strict=True))
-    in_order = Section(_("Pruebas, en el orden en que se hicieron"), [_tabulate_probes(probes)])
+    table = _tabulate_probes(probes)
+    figure_columns = range(2, len(table.titles) - 1)  # a phone keeps the load, the verdict and what decided it
+    in_order = Section(_("Pruebas, en el orden en que se hicieron"), [replace(table, minor=figure_columns)])
     sentences = Paragraph([Untrusted(line, 1_000) for line in summarize_search(found, by, done, warm_up)])
     return [
         OnPage(

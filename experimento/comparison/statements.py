@@ -225,7 +225,7 @@ def state_credit(gain: Gain) -> str:
         reasons = "; ".join(_(_OBSTACLES[obstacle]) for obstacle in gain.obstacles)
         return _("La mejora no puede atribuirse a una táctica: {reasons}.", reasons=reasons)
     if gain.change is Change.WORSE:
-        return _("Es peor que antes, y el azar no lo explica.")
+        return _("La cifra empeora más de lo que explica el azar del muestreo.")
     return _(_UNPROVED[gain.observed])
 
 

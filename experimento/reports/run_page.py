@@ -223,6 +223,10 @@ def build_time_charts(summary: Summary, target: float | None) -> Document:
     return [*charts, draw(_CHARTS, "event_keys", collect_axis_marks(summary))]
 
 
+def has_hops(summary: Summary) -> bool:
+    return not summary["latency"].keys() <= {GET, END_TO_END}
+
+
 def explain_latencies(summary: Summary) -> Paragraph:
     """Explain what the time of a hop includes."""
     if _is_suite(summary):
@@ -232,8 +236,10 @@ def explain_latencies(summary: Summary) -> Paragraph:
         )
     elif summary["run"]["plan"].get("timed_by_witness"):
         hops = _("El trabajo cuenta hasta la primera lectura de los testigos que lo muestra.")
-    else:
+    elif has_hops(summary):
         hops = _("Cada salto cuenta lo que alarga el camino: desde que terminó todo lo anterior hasta que terminó él.")
+    else:
+        hops = ""
     return _note([_("Desde el momento previsto de cada petición."), " ", hops])
 
 

@@ -255,8 +255,9 @@ def _build_latencies(summary: Summary) -> OnPage:
 
     note = wording.join_latency_notes(summary)
     notes = [Paragraph([wording.format_sentences(note)], Emphasis.NOTE)] if note else []
+    title = _("Latencia por salto") if run_page.has_hops(summary) else _("Latencia")
     return OnPage(
-        [Section(_("Latencia por salto"), [run_page.explain_latencies(summary), tabulate(list(PERCENTILES)), *notes])],
+        [Section(title, [run_page.explain_latencies(summary), tabulate(list(PERCENTILES)), *notes])],
         [tabulate(_RANKS, "  "), *notes],
     )
 

@@ -87,7 +87,7 @@ def test_a_verdict_reads_as_an_english_engineer_would_write_it(made: dict[str, d
     assert "1,000 of 1,000 served; with 95% confidence, between 99.63% and 100%.\n" in told
     assert "met, against outages of up to 2 requests or 10\u202fms" in made["met"]["junit"]
     assert "“callcenter” ended 5 times (" in made["killed"]["text"]
-    assert "Differs by more than sampling explains: GET /status (p50" in made["two"]["text"]
+    assert "Differs by more than sampling explains: B is slower in GET /status (p50" in made["two"]["text"]
 
 
 def test_a_sentence_that_the_run_keeps_is_said_again(made: dict[str, dict[str, str]]) -> None:

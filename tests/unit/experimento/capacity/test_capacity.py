@@ -164,8 +164,14 @@ def test_the_search_summary_is_translated_into_english() -> None:
     with language.use_language("en"):
         assert summarize_search(found, "rate") == [
             "Capacity: 1 request per second; at 8 it is no longer proven.",
-            "Probe limit reached (--probes): the capacity is most likely between 1 and 727.",
+            "Probe limit reached (--probes): the capacity is most likely between 1 and 727, "
+            "as one probe can fail by chance.",
         ]
+
+
+def test_a_search_in_which_no_probe_failed_states_no_upper_bound():
+    found = search_capacity(limited_at(1_000), start=2, highest=500, most=2)
+    assert summarize_search(found, "rate")[-1].endswith("sin que fallara ninguna: el límite puede ser mucho mayor.")
 
 
 def test_a_search_that_could_judge_nothing_does_not_say_that_a_load_fails() -> None:
