@@ -3,6 +3,7 @@
 import errno
 import socket
 import ssl
+from collections.abc import Iterator
 
 from comun.i18n.language import N_, _
 
@@ -25,12 +26,46 @@ WORDS = {
     errno.EROFS: N_("sistema de archivos de solo lectura"),
 }
 UNKNOWN_HOST = N_("nombre de equipo desconocido")
+SILENT_DNS = N_("el DNS no responde")
 DAMAGED = N_("el archivo está dañado")
 LOCKED = N_("otro programa lo tiene bloqueado")
 DURING_LOOKUP = "cancelled during a DNS lookup"  # a note on a CancelledError
+_MAX_CHAINED = 8  # exceptions examined in one chain
 _UNKNOWN_ISSUER_CODES = (2, 18, 19, 20, 21)  # OpenSSL's X509_V_ERR_… for a self-signed or unknown issuer
 _EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.ENOBUFS, errno.ENOMEM}
 _EXHAUSTED |= {errno.EAGAIN, 10024, 10048, 10055}  # Winsock's EMFILE, EADDRINUSE and ENOBUFS
+
+
+class LookupTimeout(socket.gaierror):
+    """Raised when DNS does not answer in time. Clients treat it as the resolver's own failure."""
+
+    def __init__(self, seconds: float) -> None:
+        super().__init__(socket.EAI_AGAIN, "the lookup timed out")
+        self.seconds = seconds
+
+
+def walk_exceptions(exc: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and then those that led to it."""
+    current: BaseException | None = exc
+    for _depth in range(_MAX_CHAINED):
+        if current is None:
+            return
+        yield current
+        current = current.__cause__ or (None if current.__suppress_context__ else current.__context__)
+
+
+def is_lookup_timeout(exc: BaseException) -> bool:
+    """Tell whether the time ran out while DNS had yet to answer."""
+    return any(
+        isinstance(error, LookupTimeout) or DURING_LOOKUP in getattr(error, "__notes__", ())
+        for error in walk_exceptions(exc)
+    )
+
+
+def is_refusal(exc: OSError) -> bool:
+    """Tell whether any address of a name refused the connection."""
+    # When the addresses fail in different ways, aiohappyeyeballs keeps the error numbers only in the text.
+    return isinstance(exc, ConnectionRefusedError) or f"[Errno {errno.ECONNREFUSED}]" in str(exc)
 
 
 def is_exhausted(exc: BaseException) -> bool:
@@ -53,11 +88,13 @@ def is_unknown_issuer(exc: BaseException) -> bool:
 
 def reason(exc: OSError) -> str:
     """Return the cause of an OSError in the current language, without the path or address."""
+    if is_lookup_timeout(exc):
+        return _(SILENT_DNS)
     if isinstance(exc, socket.gaierror):
         return _(UNKNOWN_HOST)
     if isinstance(exc, ssl.SSLError):  # its errno is not an operating system code
         return _describe_tls_error(exc)
-    text = WORDS.get(exc.errno or 0)
+    text = WORDS.get(errno.ECONNREFUSED if is_refusal(exc) else exc.errno or 0)
     return _(text) if text else exc.strerror or str(exc)
 
 

@@ -3,7 +3,6 @@
 A service is any other process that may have effects, such as a web server or a relay.
 """
 
-import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from urllib.parse import urlsplit
 import psutil
 
 from celery_accounting.settings import PAUSES_VARIABLE
+from comun import network
 from comun.errors import SuiteError
 from comun.i18n.language import _
 from experimento.journal.loaded_files import list_loaded_files
@@ -58,8 +58,8 @@ def is_serving(system: System, *, timeout: float = 5.0) -> bool:
     try:
         if url.hostname:
             default_port = 443 if url.scheme == "https" else 80
-            address = (url.hostname, url.port or default_port)
-            with socket.create_connection(address, _CONNECT_TIMEOUT) as connection, suppress(ConnectionResetError):
+            connection = network.connect(url.hostname, url.port or default_port, _CONNECT_TIMEOUT)
+            with connection, suppress(ConnectionResetError):
                 host = url.netloc.rpartition("@")[2]
                 connection.settimeout(timeout)
                 connection.sendall(f"OPTIONS * HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())

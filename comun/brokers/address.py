@@ -15,6 +15,7 @@ from kombu.utils.url import parse_ssl_cert_reqs
 from redis.connection import URL_QUERY_ARGUMENT_PARSERS
 
 from comun import amqp_tls
+from comun.brokers.sockets import RacingConnection
 from comun.config import addresses
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
@@ -68,7 +69,8 @@ class BrokerAddress:
     def connections(self, timeout: float) -> list[Connection]:
         """Return one unopened connection for each server of a failover list; a list of sentinels is one server.
 
-        `timeout` (seconds) bounds connecting and each reply. Raises ConfigurationError, which never quotes the address.
+        `timeout` (seconds) bounds connecting, with DNS, and each reply.
+        Raises ConfigurationError, which never quotes the address.
         """
         urls = [url.strip() for url in self.url.split(";") if url.strip()]
         try:
@@ -146,7 +148,7 @@ class BrokerAddress:
 
     @staticmethod
     def _build_connection(urls: list[str], options: dict[str, Any], tls: Any, timeout: float) -> Connection:
-        return Connection(  # type: ignore[no-untyped-call]
+        return RacingConnection(  # type: ignore[no-untyped-call]
             ";".join(urls), transport_options=options, ssl=tls, connect_timeout=timeout
         )
 

@@ -5,8 +5,6 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
-from functools import cache
 from http import HTTPStatus
 from itertools import count, repeat
 from typing import Any, cast
@@ -15,6 +13,7 @@ import aiohttp
 from aiohttp.abc import AbstractResolver, ResolveResult
 from yarl import URL
 
+from comun import network
 from comun.config.addresses import encode_wide_login
 from comun.http import keep_alive
 from comun.http.body import BODY_LIMIT, SHORT_BODY, BodyProgress, is_live_stream
@@ -276,6 +275,7 @@ class Connection:
             limit=1,
             resolver=self._destination.resolver,
             use_dns_cache=False,
+            happy_eyeballs_delay=network.ATTEMPT_DELAY,
             # It stays open past the reuse limit, to observe the server's timeout.
             keepalive_timeout=keep_alive.LONGEST_FIRST if self.stays_open else 2 * keep_alive.LONGEST,
         )
@@ -354,7 +354,7 @@ class _Connector(aiohttp.TCPConnector):
 class _SharedResolver(AbstractResolver):
     """A DNS resolver that shares each lookup among all connections.
 
-    Otherwise hundreds of lookups would queue for asyncio's few threads, and the wait would count against the service.
+    Otherwise a load would start hundreds of lookups at once, and their wait would count against the service.
     """
 
     def __init__(self, *, rotates: bool = False) -> None:
@@ -370,7 +370,7 @@ class _SharedResolver(AbstractResolver):
             self._expires_at = now + _DNS_TTL
         lookup = self._lookups.get((host, port))
         if lookup is None or (lookup.done() and _has_failed(lookup)):
-            lookup = asyncio.create_task(_look_up(host, port, family))
+            lookup = asyncio.create_task(_look_up(host, port))
             lookup.add_done_callback(_has_failed)  # retrieves the error even if every request has timed out
             self._lookups[host, port] = lookup
         try:
@@ -393,33 +393,19 @@ def _rotate_addresses(addresses: list[ResolveResult], turn: int) -> list[Resolve
     return [*preferred[first:], *preferred[:first], *others]
 
 
-async def _look_up(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
-    """Resolve a name. As in browsers, `localhost` and its subdomains have both loopback addresses (RFC 6761).
-
-    The system's resolver may know neither, and omits ::1 on a machine that has no other IPv6 address.
-    """
-    is_local = f".{host}".rstrip(".").endswith(".localhost")
-    addresses = []
-    try:
-        addresses = await aiohttp.ThreadedResolver().resolve(host, port, family)
-    except socket.gaierror:
-        if not is_local:
-            raise
-    hosts = {address["host"] for address in addresses}
-    return addresses + [
-        ResolveResult(hostname=host, host=address, port=port, family=kind, proto=0, flags=socket.AI_NUMERICHOST)
-        for kind, address in (_list_loopbacks() if is_local else ())
-        if address not in hosts
-    ]
-
-
-@cache
-def _list_loopbacks() -> list[tuple[socket.AddressFamily, str]]:
-    loopbacks = [(socket.AF_INET, "127.0.0.1")]
-    with suppress(OSError), socket.socket(socket.AF_INET6) as sock:
-        sock.bind(("::1", 0))
-        loopbacks.append((socket.AF_INET6, "::1"))
-    return loopbacks
+async def _look_up(host: str, port: int) -> list[ResolveResult]:
+    """Return a name's addresses in aiohttp's form."""
+    results = []
+    for family, _kind, protocol, _name, socket_address in await network.look_up(host, port):
+        address, _port, *ipv6_fields = socket_address
+        _flow, scope = ipv6_fields or (0, 0)
+        if scope:  # a link-local address is valid only with its interface
+            address = f"{address}%{scope}"
+        flags = socket.AI_NUMERICHOST
+        results.append(
+            ResolveResult(hostname=host, host=address, port=port, family=family, proto=protocol, flags=flags)
+        )
+    return results
 
 
 def _has_failed(lookup: asyncio.Task[list[ResolveResult]]) -> bool:

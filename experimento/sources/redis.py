@@ -13,6 +13,7 @@ import redis
 from comun import store
 from comun.brokers.address import BrokerAddress
 from comun.brokers.connection import connect, make_redis_client, translate_errors
+from comun.brokers.sockets import race_addresses
 from comun.config import addresses
 from comun.errors import ConfigurationError, StoreUnavailable
 from comun.i18n.language import _
@@ -38,6 +39,7 @@ def connect_redis(url: str | BrokerAddress) -> Iterator[Any]:
                 yield make_redis_client(connection)
         else:
             with translate_errors(), store.connect(address.url, timeout=_TIMEOUT) as client:
+                race_addresses(client.connection_pool)
                 client.connection_pool.connection_kwargs["decode_responses"] = False  # an id may be 16 raw bytes
                 yield client
     except StoreUnavailable as exc:

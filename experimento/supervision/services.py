@@ -2,7 +2,6 @@
 
 import os
 import re
-import socket
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
@@ -13,6 +12,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from comun import network
 from comun.config import parsers
 from comun.config.settings import Settings, variable
 from comun.i18n.language import _
@@ -265,7 +265,7 @@ class _Readiness:
 
 def _is_listening(port: int) -> bool:
     try:
-        socket.create_connection(("localhost", port), timeout=1).close()
+        network.connect("localhost", port, timeout=1).close()
     except OSError:
         return False
     return True

@@ -1,9 +1,9 @@
 """What a URL says about a monitor: whether it is on this machine, is this suite's own, or is stopped."""
 
 import ipaddress
-import socket
 from urllib.parse import urlsplit
 
+from comun import network
 from comun.config.settings import Settings
 from comun.consumers import format_api_command
 from comun.i18n.language import _
@@ -48,7 +48,7 @@ def is_closed_local_port(url: str) -> bool:
     if not is_local_url(url):
         return False
     try:
-        socket.create_connection(get_host_and_port(url), SILENCE).close()
+        network.connect(*get_host_and_port(url), SILENCE).close()
     except OSError as exc:
         return isinstance(exc, ConnectionRefusedError)
     return False

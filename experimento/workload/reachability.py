@@ -4,6 +4,7 @@ import socket
 import ssl
 import time
 
+from comun import network
 from comun.config.settings import Settings
 from comun.errors import StoreUnavailable, SuiteError
 from comun.http.client import parse_url
@@ -75,7 +76,7 @@ def _check_connection(system: System, timeout: float) -> None:
     first_hop = route.proxy or url
     host = first_hop.raw_host or ""
     try:
-        with socket.create_connection((host, first_hop.port), timeout) as connection:
+        with network.connect(host, first_hop.port or 0, timeout) as connection:
             if first_hop.scheme == "https" and route.tls is not None:
                 _check_certificate(connection, route.tls, host)
     except OSError as exc:

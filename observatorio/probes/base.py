@@ -8,7 +8,7 @@ from redis import Redis
 from comun.causes import Cause, Code
 from comun.checks import Reading
 from comun.config.targets import DEFAULT, Target
-from observatorio.probes.event_loop import DaemonThreads
+from comun.threads import DaemonThreads
 from observatorio.probes.failures import Failure
 
 MAX_STUCK_THREADS = 256  # maximum abandoned threads of the call center

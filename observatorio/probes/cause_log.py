@@ -8,9 +8,9 @@ from comun.causes import Cause, Code
 from comun.config.targets import Target
 from comun.errors import SuiteError
 from comun.i18n.language import _
-from comun.reasons import is_unknown_issuer
+from comun.reasons import is_unknown_issuer, walk_exceptions
 from comun.text import clean
-from observatorio.probes.failures import Failure, format_traceback, walk_exceptions
+from observatorio.probes.failures import Failure, format_traceback
 
 log = logging.getLogger(__name__)
 BURST = 10  # changes of one target that are logged without delay

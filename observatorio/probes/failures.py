@@ -7,14 +7,12 @@ import errno
 import socket
 import ssl
 import traceback
-from collections.abc import Iterator
 from typing import NamedTuple
 
 from celery_accounting.error_text import describe_exception
 from comun.causes import Cause, Code
-from comun.reasons import DURING_LOOKUP, is_exhausted
+from comun.reasons import LookupTimeout, is_exhausted, is_lookup_timeout, is_refusal, walk_exceptions
 
-_MAX_CHAINED = 8  # exceptions examined in one chain
 _MAX_FRAMES = 30  # innermost frames shown for each exception
 
 
@@ -31,16 +29,6 @@ class Unanswered(Failure):
     __slots__ = ()
 
 
-def walk_exceptions(exc: BaseException) -> Iterator[BaseException]:
-    """Yield an exception and then those that led to it."""
-    current: BaseException | None = exc
-    for _depth in range(_MAX_CHAINED):
-        if current is None:
-            return
-        yield current
-        current = current.__cause__ or (None if current.__suppress_context__ else current.__context__)
-
-
 def classify_network_error(exc: BaseException, host: str) -> Cause | None:
     """Return the cause for the innermost operating system error behind `exc`, or None if there is none."""
     errors = [error for error in walk_exceptions(exc) if isinstance(error, OSError)]
@@ -50,21 +38,24 @@ def classify_network_error(exc: BaseException, host: str) -> Cause | None:
     if isinstance(error, ssl.SSLError):  # its errno, like a DNS error's, is not an operating system code
         return Cause(Code.TLS, getattr(error, "verify_message", "") or getattr(error, "reason", "") or "")
     if isinstance(error, socket.gaierror):
-        return Cause(Code.DNS, host)
+        return _name_silent_dns(host, error.seconds) if isinstance(error, LookupTimeout) else Cause(Code.DNS, host)
     name = errno.errorcode.get(error.errno or 0, "")
     if is_exhausted(error):
         return Cause(Code.CLIENT, name)
-    # When a name's addresses fail in different ways, aiohttp keeps the error numbers only in the text.
-    if isinstance(error, ConnectionRefusedError) or f"[Errno {errno.ECONNREFUSED}]" in str(error):
+    if is_refusal(error):
         return Cause(Code.REFUSED)
     return Cause(Code.TIMEOUT if isinstance(error, TimeoutError) else Code.CONNECTION, name or type(error).__name__)
 
 
 def classify_timeout(exc: BaseException, host: str, seconds: float) -> Cause:
     """Return the cause for a probe that timed out: DNS if it was still waiting for the host's address."""
-    if any(DURING_LOOKUP in getattr(error, "__notes__", ()) for error in walk_exceptions(exc)):
-        return Cause(Code.DNS, f"{host}, > {seconds:g} s")
+    if is_lookup_timeout(exc):
+        return _name_silent_dns(host, seconds)
     return Cause(Code.TIMEOUT, f"{seconds:g} s")
+
+
+def _name_silent_dns(host: str, seconds: float) -> Cause:
+    return Cause(Code.DNS, f"{host}, > {round(seconds, 2):g} s")
 
 
 def summarize_exception(exc: BaseException) -> str:

@@ -12,8 +12,9 @@ from comun.config.targets import DEFAULT, Target
 from comun.errors import ConfigurationError
 from comun.i18n.language import _
 from comun.installation import WORK_DIR
+from comun.reasons import walk_exceptions
 from observatorio.probes.base import BlockingProbe, Probe, get_stuck_limit
-from observatorio.probes.failures import Failure, summarize_exception, walk_exceptions
+from observatorio.probes.failures import Failure, summarize_exception
 
 _NO_DESCRIPTORS = (errno.EMFILE, errno.ENFILE)
 

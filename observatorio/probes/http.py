@@ -17,9 +17,10 @@ from comun.http.body import BODY_LIMIT, SHORT_BODY
 from comun.http.connection import Connection, Destination
 from comun.http.errors import ClientLimit, HttpError, RedirectLimit
 from comun.i18n.language import _
+from comun.reasons import walk_exceptions
 from comun.tls import read_chain_expiry
 from observatorio.probes.base import Probe
-from observatorio.probes.failures import Failure, classify_network_error, walk_exceptions
+from observatorio.probes.failures import Failure, classify_network_error
 
 UNUSED_BODY_LIMIT = SHORT_BODY  # maximum bytes kept of a response body that no condition needs
 STREAM_WAIT = 1.0  # maximum seconds from a check's start for which a body that may be endless is watched for a break

@@ -10,6 +10,7 @@ import redis
 from redis.maint_notifications import MaintNotificationsConfig
 
 from comun.brokers.limits import name_client_limit
+from comun.brokers.sockets import race_addresses
 from comun.causes import Cause, Code
 from comun.config.receptor_model import Component
 from comun.config.targets import Target
@@ -19,6 +20,7 @@ from observatorio.probes.event_loop import MAX_PROBES
 from observatorio.probes.failures import Failure, classify_network_error, classify_timeout
 
 BURST = 0.05  # seconds after a new connection in which checks may share old ones; below the shortest `interval`
+_GRACE = 0.25  # seconds for a call that has timed out to report what it was waiting for
 _SETUP_TRIPS = 6  # round trips that a new connection may take: its name, TCP, two of TLS, HELLO and SELECT
 
 logging.getLogger("redis.connection").setLevel(logging.ERROR)  # it would warn at each check of a Redis before 6
@@ -30,6 +32,8 @@ class RedisProbe(BlockingProbe):
     A server that is full, or has a new password, goes on serving the connections that it has.
     """
 
+    grace = _GRACE
+
     def __init__(self, url: str, timeout: float, most_stuck: int) -> None:
         super().__init__(most_stuck)
         parts = urlsplit(url)
@@ -39,9 +43,17 @@ class RedisProbe(BlockingProbe):
         # Each of these would cost every check a round trip.
         options |= {"driver_info": None, "maint_notifications_config": MaintNotificationsConfig(enabled=False)}
         self._pool = redis.ConnectionPool.from_url(url, max_connections=MAX_PROBES, **options)
+        race_addresses(self._pool)
         self._client = redis.Redis(connection_pool=self._pool)
         self._admitted_at = -inf  # monotonic seconds; when the server last took a new connection
         self._shared_at = -inf  # when a check last used the pool
+
+    async def run(self, check_id: str) -> Failure | None:
+        started = time.monotonic()
+        failure = await super().run(check_id)
+        if time.monotonic() - started >= self._timeout:  # an answer during the grace is late too
+            raise TimeoutError from (failure.error if failure else None)
+        return failure
 
     def _ping(self) -> bool:
         """Under a load of checks, only some open a connection. One for each would use up this machine's ports."""

@@ -1,17 +1,18 @@
 """Confirm that the commands of a `[[fault]]` broke and repaired their component."""
 
-import socket
 from dataclasses import dataclass
 from http import HTTPStatus
 from pathlib import Path
 from typing import Self
 from urllib.parse import SplitResult, urlsplit
 
+from comun import network
 from comun.config.durations import spoken
 from comun.errors import SuiteError
 from comun.http.client import fetch
 from comun.http.errors import HttpError, describe
 from comun.i18n.language import N_, _
+from comun.reasons import SILENT_DNS, is_lookup_timeout
 from experimento.processes.waiting import wait_until
 from experimento.system.commands import run_fault_command
 from experimento.system.file.fault_tables import CommandFault
@@ -42,12 +43,12 @@ class Confirmation:
             if table.confirm_command:
                 run_fault_command(table.confirm_command, self.folder, key=table.confirm_key, timeout=_COMMAND_TIMEOUT)
             elif (address := urlsplit(table.confirm_url)).scheme == "tcp":
-                socket.create_connection((address.hostname, address.port or 0), _URL_TIMEOUT).close()
+                network.connect(address.hostname or "", address.port or 0, _URL_TIMEOUT).close()
             else:
                 status = fetch(table.confirm_url, timeout=_URL_TIMEOUT, follow=False).status
                 return _describe_status(status, address)
-        except TimeoutError:
-            return _("no responde")
+        except TimeoutError as exc:
+            return _(SILENT_DNS) if is_lookup_timeout(exc) else _("no responde")
         except (SuiteError, HttpError) as exc:
             return str(exc)
         except OSError as exc:

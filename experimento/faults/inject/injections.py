@@ -4,7 +4,6 @@ import errno
 import json
 import os
 import shutil
-import socket
 import subprocess
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -13,7 +12,7 @@ from typing import Any
 
 import psutil
 
-from comun import files, store
+from comun import files, network, store
 from comun.config.receptor_model import Model, overlay_model, parse
 from comun.descriptors import raise_socket_limit
 from comun.errors import SuiteError
@@ -210,7 +209,7 @@ def _overload(injector: SuiteInjector, rate: int) -> None:
 def _hold_connections(injector: SuiteInjector, count: int) -> None:
     host, port = injector.suite.url.removeprefix("http://").rsplit(":", 1)
     for _number in range(min(count, raise_socket_limit() - 64)):
-        connection = socket.create_connection((host.strip("[]"), int(port)), timeout=5)
+        connection = network.connect(host.strip("[]"), int(port), timeout=5)
         injector.clients.enter_context(connection)
         connection.sendall(b"GET /status HTTP/1.1\r\n")  # the request is never completed
 

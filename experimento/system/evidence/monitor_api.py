@@ -1,6 +1,5 @@
 """A client of the monitor's HTTP API, on this machine or another."""
 
-import socket
 import sys
 import time
 from collections.abc import Sequence
@@ -11,6 +10,7 @@ from http import HTTPStatus
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
+from comun import network
 from comun.config.settings import Settings
 from comun.consumers import QueueConsumers, describe_problems
 from comun.errors import ConfigurationError
@@ -125,7 +125,7 @@ class MonitorApi:
         if not is_local_url(self.url):
             return ""
         try:
-            socket.create_connection(get_host_and_port(self.url), SILENCE).close()
+            network.connect(*get_host_and_port(self.url), SILENCE).close()
             fetch(f"{self.url}/health/live", timeout=SILENCE, headers=self._headers, follow=False, verify=self.verify)
         except ConnectionRefusedError:
             return describe_stopped_api(self.url)
