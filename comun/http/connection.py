@@ -374,10 +374,12 @@ class _SharedResolver(AbstractResolver):
             lookup.add_done_callback(_has_failed)  # retrieves the error even if every request has timed out
             self._lookups[host, port] = lookup
         try:
-            return _rotate_addresses(await asyncio.shield(lookup), next(self._turns))
+            if not lookup.done():
+                await asyncio.wait([lookup])  # `shield` would log the error of a lookup that outlasts its request
         except asyncio.CancelledError as exc:
             exc.add_note(DURING_LOOKUP)
             raise
+        return _rotate_addresses(lookup.result(), next(self._turns))
 
     async def close(self) -> None:
         """Release nothing: lookups end by themselves."""

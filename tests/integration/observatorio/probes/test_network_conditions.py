@@ -3,6 +3,7 @@
 Only the resolver is substituted. A silent address is a listener whose backlog is full, so that it ignores connections.
 """
 
+import asyncio
 import os
 import shutil
 import socket
@@ -16,10 +17,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from comun import store
+from comun import network, store
 from comun.brokers.address import BrokerAddress
 from comun.causes import Code
 from comun.errors import SuiteError
+from comun.http.connection import Destination
 from experimento.faults.inject.confirmation import Confirmation
 from experimento.sources import redis as redis_witness
 from experimento.system.file.fault_tables import CommandFault
@@ -38,6 +40,7 @@ pytestmark = pytest.mark.extended
 NAME = "shop.test"
 LIVE = "127.0.0.1"  # where the servers listen
 SILENT = "127.0.0.2"
+SILENT_IPV6 = "::1"
 CLOSED = "127.0.0.3"
 SHORT = 0.9  # seconds; the timeout where nothing will answer
 LONG = 20.0  # the timeout elsewhere
@@ -68,6 +71,7 @@ CONDITIONS = {
     "sound": Condition("up"),
     "an address for a name": Condition("up", host=LIVE),
     "first address silent": Condition("up", (SILENT, LIVE)),
+    "broken IPv6": Condition("up", (SILENT_IPV6, LIVE)),
     "first address closed": Condition("up", (CLOSED, LIVE)),
     "last address silent": Condition("up", (LIVE, SILENT)),
     "localhost unknown to the resolver": Condition("up", (), host="shop.localhost"),
@@ -165,6 +169,7 @@ class Servers:
         self._stack = stack
         self._get_rabbit_url = get_rabbit_url
         self._ports = {}
+        self._silent_ipv6_ports = set()
         self.authority = PlainAuthority(folder / "ours")
         names = f"DNS:{NAME},DNS:shop.localhost,IP:{LIVE}"
         self._certificates = {
@@ -176,6 +181,8 @@ class Servers:
 
     def make_url(self, scheme, condition):
         port = self.get_port(scheme, condition.certificate or "valid")
+        if SILENT_IPV6 in condition.addresses:
+            self._silence_ipv6(port)
         if scheme.startswith("amqp"):
             return f"{scheme}://guest:guest@{condition.host}:{port}{urlsplit(self._get_rabbit_url()).path}"
         return f"{scheme}://{condition.host}:{port}"
@@ -183,11 +190,24 @@ class Servers:
     def get_port(self, scheme, certificate="valid"):
         if (scheme, certificate) not in self._ports:
             port = self._start(scheme, self._certificates[certificate])
-            self._stack.enter_context(ignoring_connections(port))
+            self._stack.enter_context(ignoring_connections(SILENT, port))
             self._ports[scheme, certificate] = port
         return self._ports[scheme, certificate]
 
+    def _silence_ipv6(self, port):
+        if port in self._silent_ipv6_ports:
+            return
+        try:
+            self._stack.enter_context(ignoring_connections(SILENT_IPV6, port, socket.AF_INET6))
+        except OSError as exc:
+            pytest.skip(f"this machine has no IPv6 loopback: {exc}")
+        self._silent_ipv6_ports.add(port)
+
     def _start(self, scheme, certificate):
+        if scheme == "sentinel":
+            configuration = self._folder / "sentinel.conf"
+            configuration.write_text(f"sentinel monitor mymaster {LIVE} {self.get_port('redis')} 1\n")
+            return self._stack.enter_context(redis_server(self._folder, configuration, "--sentinel"))
         if scheme in ("http", "tcp"):
             return urlsplit(self._stack.enter_context(answering(response())).url).port
         if scheme == "amqp":
@@ -200,11 +220,11 @@ class Servers:
 
 
 @contextmanager
-def ignoring_connections(port):
-    with socket.create_server((SILENT, port), backlog=0), ExitStack() as waiting:
+def ignoring_connections(address, port, family=socket.AF_INET):
+    with socket.create_server((address, port), family=family, backlog=0), ExitStack() as waiting:
         with suppress(TimeoutError):
             while True:
-                waiting.enter_context(socket.create_connection((SILENT, port), timeout=0.2))
+                waiting.enter_context(socket.create_connection((address, port), timeout=0.2))
         yield
 
 
@@ -216,7 +236,10 @@ def servers(request, tmp_path_factory):
 
 @pytest.fixture
 def impose(monkeypatch, servers):
-    """Return a function that makes the resolver and the environment those of a condition."""
+    """Return a function that makes the resolver and the environment those of a condition.
+
+    Its result is a function that makes a silent resolver fail.
+    """
     look_up = socket.getaddrinfo
     has_ended = threading.Event()
 
@@ -228,11 +251,13 @@ def impose(monkeypatch, servers):
                 has_ended.wait(10)
             if not condition.addresses:
                 raise socket.gaierror(socket.EAI_NONAME, "unknown")
+            options.pop("flags", None)  # they would drop ::1 on a machine without another IPv6 address
             return [entry for address in condition.addresses for entry in look_up(address, *arguments, **options)]
 
         monkeypatch.setattr(socket, "getaddrinfo", answer)
         monkeypatch.setenv("no_proxy", "*")
         monkeypatch.setenv(condition.trust_variable, str(servers.authority.file))
+        return has_ended.set
 
     yield impose
     has_ended.set()
@@ -265,15 +290,68 @@ def test_every_kind_of_target_has_the_outcome_of_the_condition(kind, condition, 
     assert time.monotonic() < first_address_expires
 
 
-RESOLVED = {title: condition for title, condition in CONDITIONS.items() if "dns" not in condition.outcome}
+@pytest.mark.parametrize("title", ["sound", "first address silent", "broken IPv6", "localhost unknown to the resolver"])
+def test_a_queue_behind_a_sentinel_is_reached(title, servers, impose, request):
+    """The table has no such kind, because redis-py does not keep why a sentinel failed."""
+    url = servers.make_url("sentinel", CONDITIONS[title])
+    impose(CONDITIONS[title])
+    first_address_expires = time.monotonic() + LONG / 3
+    assert probe_queue(url, LONG, request) == "up"
+    assert time.monotonic() < first_address_expires
 
 
-@pytest.mark.parametrize(("scheme", "condition"), list_cases({"http": "http", "https": "https"}, RESOLVED))
+def test_a_lookup_that_fails_after_its_request_has_timed_out_logs_nothing(impose, caplog):
+    end_silence = impose(CONDITIONS["silent resolver"])
+
+    async def outlive_request():
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(Destination().resolver.resolve(NAME, 80), 0.05)
+        end_silence()
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+
+    asyncio.run(outlive_request())
+    assert not caplog.text
+
+
+def test_a_blocking_client_may_be_called_from_a_coroutine(servers, impose):
+    port = servers.get_port("redis")
+    impose(CONDITIONS["first address silent"])
+
+    async def read_peer():
+        with network.connect(NAME, port, LONG) as sock:
+            return sock.getpeername(), sock.gettimeout()
+
+    assert asyncio.run(read_peer()) == ((LIVE, port), LONG)
+
+
+def test_a_lookup_that_outlasts_the_timeout_does_not_fail_the_suites_own_store(servers, monkeypatch):
+    port = servers.get_port("redis")
+    look_up = socket.getaddrinfo
+
+    def answer_late(_host, *arguments, **options):
+        time.sleep(1.5 * SHORT)
+        return look_up(LIVE, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer_late)
+    assert store.command(f"redis://{NAME}:{port}", "PING", timeout=SHORT)
+
+
+# curl is given the addresses, so it asks no resolver. Its versions differ on the cause when two addresses fail.
+CURL_CONDITIONS = {
+    title: condition
+    for title, condition in CONDITIONS.items()
+    if "dns" not in condition.outcome and title != "one silent and one closed"
+}
+
+
+@pytest.mark.parametrize(("scheme", "condition"), list_cases({"http": "http", "https": "https"}, CURL_CONDITIONS))
 def test_curl_has_that_outcome(scheme, condition, servers):
     url = servers.make_url(scheme, condition)
-    options = ["--noproxy", "*", "--cacert", servers.authority.file, "--max-time", str(choose_timeout(condition))]
+    timeout = min(choose_timeout(condition), 6)  # curl may give half of it to a family's first address
+    options = ["--noproxy", "*", "--cacert", servers.authority.file, "--max-time", str(timeout)]
     if condition.addresses:
-        options += ["--resolve", f"{NAME}:{urlsplit(url).port}:{','.join(condition.addresses)}"]
+        addresses = ",".join(f"[{address}]" if ":" in address else address for address in condition.addresses)
+        options += ["--resolve", f"{NAME}:{urlsplit(url).port}:{addresses}"]
     assert CURL_OUTCOMES[run_tool("curl", *options, url).returncode] == condition.outcome
 
 
