@@ -46,7 +46,7 @@ test: venv/.requirements-dev ## Ejecuta las pruebas rápidas (AREA=proof, solo u
 
 tests: test # otherwise make finds the folder, and reports success
 
-# These tests start many processes. More workers are no faster, and starve them (docs/testing.md).
+# These tests start many processes. More workers are no faster, and starve them (docs/contributing/testing.md).
 test-extended: JOBS = 4
 test-extended: venv/.requirements-dev ## Ejecuta las demás pruebas, con otros brokers, bases de datos y aplicaciones (SINCE=commit, solo los temas de lo que cambió)| Runs the other tests, with other brokers, databases and applications (SINCE=commit: only the areas of what has changed)
 	@exec $(PYTEST) -m "not slow and not $(QUICK)$(if $(MARK), and $(MARK))"

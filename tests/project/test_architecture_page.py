@@ -11,7 +11,7 @@ from comun import store
 from comun.installation import ROOT
 from tests.areas import list_source_files
 
-PAGE = (ROOT / "docs" / "delivery.md").read_text()
+PAGE = (ROOT / "docs" / "contributing" / "delivery.md").read_text()
 KEYS_PAGE = (ROOT / "comun" / "store" / "README.md").read_text()
 CODE = (
     "comun",

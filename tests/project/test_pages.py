@@ -17,6 +17,7 @@ PAGES = [
 ]
 PAGES += [ROOT / "comun" / "store" / "README.md", *(ROOT / "examples").glob("README*.md")]
 PAGES += (ROOT / "celery_proof").glob("README*.md")
+PAGES += sorted((ROOT / "docs" / "contributing").glob("*.md"))
 CODE = (
     "observatorio",
     *("celery_accounting", "comun", "monitor", "plataforma_de_mensajes", "receptor_de_callcenter", "log_manager"),

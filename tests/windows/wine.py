@@ -251,7 +251,7 @@ def _prepare_namespaces() -> None:
 
 def main(options: list[str]) -> int:
     if os.geteuid() or not shutil.which("micromamba"):
-        sys.exit("make test-windows needs root, Debian and micromamba: see docs/testing.md")
+        sys.exit("make test-windows needs root, Debian and micromamba: see docs/contributing/testing.md")
     CACHE.mkdir(exist_ok=True)
     with (CACHE / "lock").open("w") as lock:  # runs at the same time share what is installed
         fcntl.flock(lock, fcntl.LOCK_EX)

@@ -1,1 +1,1 @@
-"""Generated tasks with and without races, for `diagnose --overlaps`. See docs/testing.md."""
+"""Generated tasks with and without races, for `diagnose --overlaps`. See docs/contributing/testing.md."""
