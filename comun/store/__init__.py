@@ -44,6 +44,9 @@ TOTALS = "suite:totals"  # hash: counter name → total since the store was crea
 RECENT = "suite:recent"  # list: recently ended checks, newest first; + :status: those with that status
 LOG_TAIL = "suite:log-tail"  # string: the last lines of logs.txt, for a panel on any host
 EVENTS = "suite:events"  # list of JSON, newest first: state changes, restarts, faults
+OPEN_OUTAGES = (
+    "suite:open-outages"  # hash with expiry: an outage whose end the supervisor has not seen → its event, JSON
+)
 ALERTS = "suite:alerts"  # list of JSON, newest first: alerts still to be delivered
 RECEPTOR = "suite:receptor"  # string, JSON: the receptor's state as the monitor sees it
 RECEPTOR_MODEL = "suite:receptor-model"  # string, JSON: the active receptor model, see receptor_choice.py

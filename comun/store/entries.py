@@ -40,6 +40,7 @@ KINDS = {
     store.RECENT: "list",
     store.LOG_TAIL: "string",
     store.EVENTS: "list",
+    store.OPEN_OUTAGES: "hash",
     store.RECEPTOR: "string",
     store.RECEPTOR_MODEL: "string",
     store.BROKER_RUN: "string",

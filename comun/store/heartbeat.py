@@ -15,7 +15,7 @@ from comun import store
 from comun.config.targets import get_loaded_version
 from comun.errors import StoreUnavailable
 from comun.ids import parse_id
-from comun.store import entries, timeline
+from comun.store import entries, pauses, timeline
 from comun.store.listening import Listener
 from comun.store.retry import Loop, list_failing_loops
 
@@ -24,6 +24,24 @@ MAX_SILENCE = 5.0  # seconds after which a silent worker counts as gone
 MISSED = 2.5  # seconds of silence that count as a missed beat
 GIVEN_UP_TTL = 10  # seconds until the given-up list expires, in case the supervisor is killed
 RETENTION = 3_600.0  # seconds after which a silent worker's entry is removed
+
+
+class _HeartbeatLoop(Loop):
+    """A loop that starts and stops a second one, which ticks the pause detector."""
+
+    def __init__(
+        self, role: str, beat: Callable[[], None], pause: Callable[[], float], detector: pauses.PauseDetector
+    ) -> None:
+        super().__init__(f"heartbeat-{role}", beat, pause)
+        self._ticker = Loop(f"pauses-{role}", detector.tick, lambda: pauses.TICK)
+
+    def start(self) -> Loop:
+        self._ticker.start()
+        return super().start()
+
+    def stop(self) -> None:
+        self._ticker.stop()
+        super().stop()
 
 
 def make_loop(
@@ -44,21 +62,22 @@ def make_loop(
     the version of the process's targets. `after` runs after each beat. `queues` returns the suite's queues that the
     process consumes, and whether it has the tasks of each. `fields` are added to each beat.
 
-    A graceful exit removes the heartbeat, so that the next process does not count as a restart. A process that wakes
-    up late for a beat was paused, and records that on the timeline.
+    A graceful exit removes the heartbeat, so that the next process does not count as a restart. A process that was
+    paused records that on the timeline, before its next beat.
     """
     started_at = dict[int, float]()
-    slept_at: float | None = None  # monotonic seconds; None after a failed beat, since the loop then backs off
+    detector = pauses.PauseDetector()
+    steady_since: float | None = None  # the first beat since the last one that failed
 
     def key(pid: int) -> str:
         return f"{role}@{socket.gethostname()}:{pid}"  # a laptop's host name can change with its network
 
-    def tell() -> None:
-        nonlocal slept_at
+    def send_beat() -> None:
+        nonlocal steady_since
         now = time.time()
-        silence = 0.0 if slept_at is None else time.monotonic() - slept_at
-        slept_at = None
-        record_silence(client, role, now - silence, now)
+        was_steady_since = steady_since or now
+        steady_since = None
+        detector.record(client, role)
         host = socket.gethostname()
         pid = os.getpid()  # read each time, in case of a fork
         if pid not in started_at:
@@ -69,6 +88,7 @@ def make_loop(
             "host": host,
             "started": started_at.setdefault(pid, now),
             "beat": now,
+            "steady_since": was_steady_since,
             "targets": get_loaded_version(),
             "queues": queues(),
             **(fields or {}),
@@ -80,23 +100,29 @@ def make_loop(
         with store.translate_errors():
             client.hset(store.WORKERS, key(pid), json.dumps(beat))
         after()
-        slept_at = time.monotonic()
+        steady_since = was_steady_since
 
     def take_back(pid: int) -> None:
         loop.stop()
         if pid == os.getpid():  # forked children inherit this exit handler
             with suppress(StoreUnavailable), store.translate_errors():
                 client.hdel(store.WORKERS, key(pid))
+                detector.record(client, role)
 
-    loop = Loop(f"heartbeat-{role}", tell, lambda: PERIOD if started_at else 0.0)
+    loop = _HeartbeatLoop(role, send_beat, lambda: PERIOD if started_at else 0.0, detector)
     return loop
 
 
 def record_silence(client: redis.Redis, role: str, last_beat: float, end: float) -> None:
     """Record a pause if a process missed a beat between two times (epoch seconds). Raises StoreUnavailable."""
     if end - last_beat > MISSED:
-        paused_at = last_beat + PERIOD / 2  # at any time before the next beat was due
+        paused_at = estimate_stop(last_beat)
         timeline.record_fault(client, paused_at, role=role, lasted=end - paused_at)
+
+
+def estimate_stop(last_beat: float) -> float:
+    """Return when a silent process stopped, which was at any time before its next beat was due."""
+    return last_beat + PERIOD / 2
 
 
 def make_server_callback(
@@ -207,6 +233,7 @@ def _decode_beat(entry: tuple[str, str]) -> tuple[str, dict[str, Any]]:
     beat = json.loads(text)
     for time_ in ("started", "beat"):
         entries.parse_time(beat[time_])
+    entries.parse_time(beat.get("steady_since", 0))
     for word in ("role", "host"):
         beat[word] = entries.parse_text(beat[word])
     for word in ("var_dir", "folder_token", "disk_failure"):  # only an API has them

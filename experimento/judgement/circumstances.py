@@ -272,10 +272,14 @@ def _sanitise_plan_value(value: Any) -> Any:
 
 
 def _sanitise_event(event: Event) -> EventEntry:
-    return {
+    entry: EventEntry = {
         "kind": event.kind,
         "name": clean(event.name),
         "at": event.at,
         "code": event.code,
         "detail": clean(translate_stored(event.detail)),
     }
+    if event.until is not None:
+        entry["until"] = event.until
+        entry["is_open"] = event.is_open
+    return entry

@@ -288,6 +288,8 @@ class EventEntry(TypedDict):
     at: int
     code: int | None
     detail: str
+    until: NotRequired[int]  # the end of a process's outage
+    is_open: NotRequired[bool]  # the process was still away then
 
 
 # One outage, with its requests counted by outcome.

@@ -77,6 +77,8 @@ def _iter_request_rows(summary: Summary) -> Iterator[tuple[str, str, str, Any]]:
         yield from _to_csv_rows("outage", str(outage["from"]), outage)
     for event in summary["events"]["list"]:
         yield "event", csv_cell(event["name"]), event["kind"], event["at"]
+        if "until" in event:
+            yield "event", csv_cell(event["name"]), "still_away" if event["is_open"] else "returned", event["until"]
     for stage, row in summary["latency"].items():
         yield from _to_csv_rows("latency", stage, row)
     for stage, percentiles in summary.get("served_latency", {}).items():

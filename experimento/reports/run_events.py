@@ -10,10 +10,11 @@ from comun.i18n.language import N_, _, ngettext
 from experimento.judgement.models import EventEntry, OutageEntry, Summary
 from experimento.judgement.wording import OUTCOME_TITLES
 from experimento.output.document import Moment, Text, Untrusted, join
-from experimento.runs.events import EventKind, describe_exit_code
+from experimento.runs.events import OUTAGE_KINDS, EventKind, describe_exit_code
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH, translate_stored
 from experimento.runs.records import RequestOutcome
 from experimento.stats.formatting import format_duration
+from observatorio.watch.outages import SIGHTING_ERROR, ProcessOutage
 
 MOST_IN_TEXT = 10  # timestamps per line; a page folds away the rest
 UNKNOWN = N_("no se sabe si terminó algún proceso de la suite: ni su supervisor ni su monitor dieron ese dato")
@@ -36,6 +37,7 @@ _TEMPLATES = {
     EventKind.NOTED: "{detail} ({times})",
 }
 _ORDER = tuple(_TEMPLATES)
+_STEPS_OF_OUTAGE = (EventKind.ENDED, EventKind.STARTED, EventKind.READY, EventKind.LOST, EventKind.BACK)
 
 
 class EventSummary(NamedTuple):
@@ -45,14 +47,16 @@ class EventSummary(NamedTuple):
     at: Sequence[int] = ()  # microseconds
     lasted: Sequence[str] = ()  # formatted duration of each, if it has one
     more: int = 0  # occurrences that are not listed
+    until: Sequence[int | None] = ()  # microseconds; the end of each, if it has one
 
     @property
     def sentence(self) -> Text:
         """The whole line, with times in the local time zone."""
         lasted = self.lasted or [""] * len(self.at)
+        ends = self.until or [None] * len(self.at)
         times: list[Text] = [
-            [Moment(at, format_time_of_day(at)), f" {duration_text}".rstrip()]
-            for at, duration_text in zip(self.at, lasted, strict=True)
+            [_format_span(at, until), f" {duration_text}".rstrip()]
+            for at, until, duration_text in zip(self.at, ends, lasted, strict=True)
         ]
         more = " " + _("y {n} más", n=count(self.more)) if self.more else ""
         text = Untrusted(self.text, MAX_MESSAGE_LENGTH)
@@ -60,11 +64,16 @@ class EventSummary(NamedTuple):
 
 
 def summarize_events(summary: Summary, most: int | None = MOST_IN_TEXT) -> list[EventSummary]:
-    """Return one line per process and kind of event, and a line for the outages. Each has `most` times, or all."""
-    events = summary["events"]["list"]
+    """Return lines for the outages of processes, for each other kind of event, and for the service's outages.
+
+    Each has `most` times, or all.
+    """
+    events = drop_covered_events(summary["events"]["list"])
     source = summary["events"]["source"]
-    groups = groupby(sorted(events, key=_make_group_key), key=_make_group_key)
-    lines = [_describe_group(list(group), most) for _key, group in groups]
+    other_events = [event for event in events if event["kind"] not in OUTAGE_KINDS]
+    groups = groupby(sorted(other_events, key=_make_group_key), key=_make_group_key)
+    lines = _describe_process_outages(events, most)
+    lines += [_describe_group(list(group), most) for _key, group in groups]
     outages = list(_describe_outages(summary, most))
     if lines or "incidents" in summary:
         return [*lines, *outages]
@@ -73,9 +82,56 @@ def summarize_events(summary: Summary, most: int | None = MOST_IN_TEXT) -> list[
     return [EventSummary(_(text)), *outages]
 
 
+def drop_covered_events(events: Sequence[EventEntry]) -> list[EventEntry]:
+    """Leave out the supervisor's steps that an outage sums up, such as an exit and the start that follows it."""
+    outages = [event for event in events if event["kind"] in OUTAGE_KINDS]
+    return [event for event in events if not any(_is_step_of(event, outage) for outage in outages)]
+
+
 def format_time_of_day(microseconds: int) -> str:
     """Format a timestamp as a local time of day."""
     return f"{datetime.fromtimestamp(microseconds / 1e6, UTC).astimezone():%H:%M:%S}"
+
+
+def _format_span(at: int, until: int | None) -> Text:
+    start = Moment(at, format_time_of_day(at))
+    return start if until is None else [start, "–", Moment(until, format_time_of_day(until))]
+
+
+def _is_step_of(event: EventEntry, outage: EventEntry) -> bool:
+    process = event["name"].partition(" ")[0]  # a worker of the API is "api (one of its processes)"
+    if event["kind"] not in _STEPS_OF_OUTAGE or process != outage["name"]:
+        return False
+    if outage["kind"] == EventKind.SILENT and event["kind"] not in (EventKind.LOST, EventKind.BACK):
+        return False
+    margin = SIGHTING_ERROR * 1e6
+    return outage["at"] - margin <= event["at"] <= outage.get("until", outage["at"]) + margin
+
+
+def _describe_process_outages(events: Sequence[EventEntry], most: int | None) -> list[EventSummary]:
+    """Return the panel's sentence for each outage, oldest first. Outages with the same sentence share a line."""
+    by_sentence: dict[str, list[EventEntry]] = {}
+    for event in events:
+        if event["kind"] in OUTAGE_KINDS:
+            by_sentence.setdefault(_parse_outage(event).describe(), []).append(event)
+    lines = []
+    for sentence, outages in by_sentence.items():
+        listed = outages[:most]
+        starts = [outage["at"] for outage in listed]
+        returns = [None if outage.get("is_open") else outage.get("until") for outage in listed]
+        lines.append(EventSummary(sentence, starts, more=len(outages) - len(listed), until=returns))
+    return lines
+
+
+def _parse_outage(event: EventEntry) -> ProcessOutage:
+    return ProcessOutage(
+        kind=OUTAGE_KINDS[EventKind(event["kind"])],
+        process=event["name"],
+        start=event["at"] / 1e6,
+        end=event["until"] / 1e6 if "until" in event else None,
+        how=translate_stored(event["detail"]),
+        is_open=event.get("is_open", False),
+    )
 
 
 def _make_group_key(event: EventEntry) -> tuple[str, int, int, str]:

@@ -39,6 +39,7 @@ from experimento.reports import detection
 from experimento.reports.page import draw, format_timestamp
 from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import MODELS
+from experimento.reports.run_events import drop_covered_events
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
@@ -55,6 +56,8 @@ _BAD = (
     EventKind.GIVEN_UP,
     EventKind.LOST,
     EventKind.NOTED,
+    EventKind.SILENT,
+    EventKind.DOWN,
 )  # event markers on the time axis
 _GOOD = (EventKind.READY, EventKind.BACK)
 
@@ -413,20 +416,23 @@ def describe_load(summary: Summary) -> Text:
 def collect_axis_marks(summary: Summary) -> dict[str, Any]:
     """Return the annotations of the time axis, in seconds from its start.
 
-    `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
-    faults.
+    `bad` and `good` are failure and recovery events, `spans` are outages of the service or a process, and `faults` are
+    injected faults.
     """
-    events = summary["events"]["list"]
+    events = drop_covered_events(summary["events"]["list"])
     start = summary["timeline"]["start"]
     end = summary["run"]["ended"]
     outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
+    process_outages = [(event["at"], event["until"]) for event in events if "until" in event]
+    returns = [event["until"] for event in events if "until" in event and not event["is_open"]]
+    returns += [event["at"] for event in events if event["kind"] in _GOOD]
     spans = {
-        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *outages],
+        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *process_outages, *outages],
         "faults": _pair_events(events, EventKind.INJECTED, EventKind.UNDONE, end),
     }
     return {
         "bad": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _BAD],
-        "good": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _GOOD],
+        "good": [(at - start) / 1e6 for at in returns],
         **{
             name: [[(first - start) / 1e6, (last - start) / 1e6] for first, last in periods]
             for name, periods in spans.items()

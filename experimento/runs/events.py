@@ -12,6 +12,7 @@ from comun.i18n.language import N_, _
 from experimento.runs import records, stored_messages
 from experimento.runs.models import EventLine
 from experimento.runs.validation import validate
+from observatorio.watch.outages import OutageKind, ProcessOutage
 
 EVENTS = "events.jsonl"
 _NO_EVENT = N_("{path}, línea {number}: no es un suceso ({why})")
@@ -30,7 +31,12 @@ class EventKind(StrEnum):
     BACK = "back"  # the broker answers again
     INJECTED = "injected"  # an experiment injected the named fault
     UNDONE = "undone"  # the experiment rolled that fault back
-    NOTED = "noted"  # logged by the monitor in `detail`; the only source without a supervisor
+    NOTED = "noted"  # anything else, worded in `detail`
+    SILENT = "silent"  # the panel's outage of a process that did not respond
+    DOWN = "down"  # the panel's outage of a process that ended; `detail` says how
+
+
+OUTAGE_KINDS = {EventKind.SILENT: OutageKind.SILENCE, EventKind.DOWN: OutageKind.EXIT}
 
 
 class Event(NamedTuple):
@@ -41,9 +47,21 @@ class Event(NamedTuple):
     at: int
     code: int | None = None  # exit code; negative for a signal
     detail: str = ""
+    until: int | None = None  # the end of an outage, if it is known
+    is_open: bool = False  # the process was still away at `until`
+
+    @classmethod
+    def from_outage(cls, outage: ProcessOutage) -> Self:
+        kind = EventKind.DOWN if outage.kind is OutageKind.EXIT else EventKind.SILENT
+        until = None if outage.end is None else round(outage.end * 1e6)
+        start = round(outage.start * 1e6)
+        return cls(kind, outage.process, start, detail=outage.how, until=until, is_open=outage.is_open)
 
     def to_line(self) -> str:
-        return json.dumps(stored_messages.encode(self._asdict()), ensure_ascii=False) + "\n"
+        fields = self._asdict()
+        if self.until is None:
+            del fields["until"], fields["is_open"]
+        return json.dumps(stored_messages.encode(fields), ensure_ascii=False) + "\n"
 
     @classmethod
     def from_line(cls, line: str) -> Self:

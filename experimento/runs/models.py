@@ -309,3 +309,5 @@ class EventLine(TypedDict):
     at: Integer
     code: NotRequired[Integer | None]
     detail: NotRequired[Text]
+    until: NotRequired[Integer]
+    is_open: NotRequired[bool]

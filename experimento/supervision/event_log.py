@@ -41,13 +41,17 @@ class EventLog:
         else:
             self._failing = False
 
-    def note_broker(self, *, answers: bool, asked: float) -> None:
-        """Record the start and end of a broker outage. The start is `asked`, the time of the first failed poll."""
+    def note_broker(self, *, answers: bool, asked: float) -> bool:
+        """Record the start and end of a broker outage, and return whether one is open.
+
+        The start is `asked`, the time of the first failed poll. A broker that has not answered yet has no outage.
+        """
         answered_before = self._broker_answers
         if answers or answered_before is not None:
             self._broker_answers = answers
         if answered_before is not None and answers != answered_before:
             self.note(EventKind.BACK if answers else EventKind.LOST, "broker", at=None if answers else asked)
+        return self._broker_answers is False
 
     def _append(self, event: Event) -> None:
         with files.open_text(self._path, "a") as file:

@@ -17,12 +17,14 @@ from comun.messages import Role, Status
 from comun.messaging import queues
 from comun.messaging.dead_letters import DeadLetters
 from comun.secrets import mask_url
-from comun.store import entries, heartbeat, role_errors, timeline
+from comun.store import entries, heartbeat, role_errors
 from comun.store.outbox import Outbox
 from comun.store.service_states import ServiceReport, write_services
 from experimento.supervision.dead_letter_notices import NewestLetter
 from experimento.supervision.running import is_alive
 from observatorio.watch.alerts.health import ChannelFailure, read_failures
+from observatorio.watch.outages import ProcessOutage
+from observatorio.watch.targets.journal import Journal
 
 
 class WorkSnapshot(NamedTuple):
@@ -150,10 +152,12 @@ class Probes:
         with suppress(StoreUnavailable):
             write_services(self._store, services)
 
-    def report_stall(self, since: float, **who: str) -> None:
-        """Record that a `role` or a `service` has done no work from `since` (epoch seconds) until now."""
+    def report_outages(self, outages: Sequence[ProcessOutage]) -> bool:
+        """Record outages on the timeline. Return False if the store is unreachable."""
         with suppress(StoreUnavailable):
-            timeline.record_fault(self._store, since, lasted=time.time() - since, **who)
+            Journal(self._store).write_outages(outages)
+            return True
+        return False
 
     def tell_end(self, end: ProcessExit) -> bool:
         """Record a process exit in the store. Return False if the store is unreachable."""

@@ -18,7 +18,6 @@ class ServiceWatch:
             name: ServiceReport(name, ServiceState.STARTING, str(shorten_path(child.log_path)), 0.0)
             for name, child in self._children.items()
         }
-        self._paused_since: dict[str, float] = {}  # by name, epoch seconds
 
     def note_exit(self, name: str, now: float) -> None:
         """Record an exit that the supervisor did not ask for. The replacement may be ready before the next poll."""
@@ -28,14 +27,7 @@ class ServiceWatch:
     def poll(self, now: float) -> list[ServiceReport]:
         for name, report in self._reports.items():
             self._reports[name] = report.enter(_read_state(self._children[name], report.state), now)
-            if self._reports[name].state is ServiceState.PAUSED:
-                self._paused_since.setdefault(name, now)
         return list(self._reports.values())
-
-    def take_ended_pauses(self) -> list[tuple[str, float]]:
-        """Return the name of each service that is no longer paused, and when that pause began. Each comes once."""
-        names = [name for name in self._paused_since if self._reports[name].state is not ServiceState.PAUSED]
-        return [(name, self._paused_since.pop(name)) for name in names]
 
     def mark_paused(self, processes: dict[str, Process]) -> dict[str, Process]:
         """Return the rows of the process table, with the paused services as unresponsive."""

@@ -15,7 +15,7 @@ from comun.i18n.figures import decimal
 from comun.i18n.language import _, ngettext
 from comun.messages import Role
 from comun.reasons import reason
-from comun.store.service_states import ServiceReport
+from comun.store.service_states import ServiceReport, ServiceState
 from experimento.exits import Exit
 from experimento.runs.events import EventKind, describe_exit_code
 from experimento.supervision import policy, rollback, windows
@@ -28,6 +28,7 @@ from experimento.supervision.event_log import EventLog
 from experimento.supervision.exit_events import ExitReporter
 from experimento.supervision.forkserver import ForkServer
 from experimento.supervision.loaded_code import CodeRecorder
+from experimento.supervision.outage_tracker import OutageTracker
 from experimento.supervision.plan import API, BEAT, BROKER, LOGS, WORKERS, BeatPlan, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.running import (
@@ -41,6 +42,8 @@ from experimento.supervision.running import (
 )
 from experimento.supervision.service_watch import ServiceWatch
 from observatorio.panel.run_process import RunProcess
+from observatorio.watch import outages
+from observatorio.watch.outages import OutageKind, ProcessOutage
 
 READY_POLL = 0.05  # seconds between readiness probes
 HOLD_POLL = 0.05  # seconds between two checks that a fault still holds a process
@@ -62,7 +65,7 @@ class Observer(Protocol):
     def work(self) -> WorkSnapshot | None: ...
     def tell_missing(self, names: Sequence[str]) -> None: ...
     def report_services(self, services: Sequence[ServiceReport]) -> None: ...
-    def report_stall(self, since: float, **who: str) -> None: ...
+    def report_outages(self, outages: Sequence[ProcessOutage]) -> bool: ...
     def tell_end(self, end: ProcessExit) -> bool: ...
     def tell_broker_stops(self) -> None: ...
     def trouble(self) -> str: ...
@@ -118,7 +121,10 @@ class Supervisor:
         self._troubles: set[str] = set()
         self._events = EventLog(var_dir, console.say)
         self._code = CodeRecorder(var_dir, [environment, *(spec.environment or {} for spec in specs)])
-        self._ends = ExitReporter(self._events, lambda end: self._probe(partial(observer.tell_end, end), True))
+        self._outages = OutageTracker(lambda batch: self._probe(partial(observer.report_outages, batch), True))
+        self._ends = ExitReporter(
+            self._events, self._outages, lambda end: self._probe(partial(observer.tell_end, end), True)
+        )
 
     @property
     def has_given_up(self) -> bool:
@@ -193,15 +199,17 @@ class Supervisor:
             await _wait(self._stop, PROGRESS_POLL)
             polled_at = time.time()
             work = await self._probe(self._observer.work, None)
-            self._events.note_broker(answers=work is not None, asked=polled_at)
+            if self._events.note_broker(answers=work is not None, asked=polled_at):
+                self._outages.begin(outages.BROKER, OutageKind.SILENCE, polled_at)
+            else:
+                self._outages.end(outages.BROKER, OutageKind.SILENCE, time.time())
             self._console.count(work)
             if work and (notice := dead_letters.poll(work.dead_letter, time.monotonic())):
                 self._console.say(notice)
             if services := self._services.poll(time.time()):
                 await self._probe(partial(self._observer.report_services, services), None)
                 self._show(self._services.mark_paused(self._list_processes()))
-            for name, since in self._services.take_ended_pauses():
-                await self._probe(partial(self._observer.report_stall, since, service=name), None)
+            self._note_pauses(services)
             for notice in problems.poll(work, services) if work else ():
                 self._console.say(notice)
             self._kill_hung_workers(work)
@@ -218,6 +226,13 @@ class Supervisor:
             if (missing := self._list_missing()) or reported_missing:
                 reported_missing = missing
                 await self._probe(partial(self._observer.tell_missing, missing), None)
+
+    def _note_pauses(self, services: Sequence[ServiceReport]) -> None:
+        for service in services:
+            if service.state is ServiceState.PAUSED:
+                self._outages.begin(service.name, OutageKind.SILENCE, service.at)
+            else:
+                self._outages.end(service.name, OutageKind.SILENCE, service.at)
 
     async def _wake_api(self) -> None:
         """Send a request to the API: a respawned process of its server has no heartbeat until it gets one."""
@@ -362,6 +377,8 @@ class Supervisor:
         child.ever_ready = True
         self._publish()
         self._events.note(EventKind.READY, child.spec.name)
+        self._outages.end(child.spec.name, OutageKind.EXIT, time.time())
+        self._spawn(self._outages.report())
         if child.restarts:
             self._console.say(_("«{name}» vuelve a estar listo.", name=child.spec.name))
 
@@ -378,6 +395,7 @@ class Supervisor:
             beat.stop()
             beat.kill()
             self._children.remove(beat)
+            self._outages.forget(beat.spec.name)
             self._console.say(_("«{name}» ya no tiene tareas periódicas.", name=worker.spec.name))
         elif is_needed:
             beat = self._make_child(plan.spec)
@@ -423,7 +441,7 @@ class Supervisor:
                 self._events.note(EventKind.KILLED, child.spec.name)
                 child.kill()
                 since = time.time() - (time.monotonic() - child.progress.since)
-                self._spawn(self._probe(partial(self._observer.report_stall, since, role=child.spec.role), None))
+                self._outages.add(ProcessOutage(OutageKind.SILENCE, child.spec.role, since, time.time()))
 
     def _list_missing(self) -> list[str]:
         return [child.spec.name for child in self._children if child.missing]

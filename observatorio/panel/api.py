@@ -112,7 +112,7 @@ def _add_figure_routes(api: Blueprint, sources: Sources, board: TargetBoard) -> 
         report = history.build_history(
             plan,
             counters.chunks(plan.chunks),
-            sources.journal.events(),
+            sources.journal.read_timeline(sources.now()),
             None,
             sketches=counters.sketches(plan.sketched),
             target=target.name,

@@ -1,5 +1,6 @@
 """Totals, latency percentiles and a time series for any range of up to a year."""
 
+import math
 import re
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, cast
@@ -23,7 +24,8 @@ from observatorio.counters.time_buckets import (
 from observatorio.panel import responses
 from observatorio.panel.availability import Window, measure_window, plan_window
 from observatorio.watch.incidents import Incident
-from observatorio.watch.targets.events import Event, describe_event
+from observatorio.watch.outages import ProcessOutage
+from observatorio.watch.targets.events import Event, describe_event, list_outages, parse_outage
 
 UNITS = {unit: quantities.MICROSECONDS[unit] // 1_000_000 for unit in "smhdwy"}
 LONGEST = UNITS["y"]
@@ -100,8 +102,7 @@ def build_history(
     }
     first = plan.line.first * plan.line.level.seconds
     own = [event for event in events if target == DEFAULT or event["kind"] != "flip"]  # flips are the call center's
-    in_range = [event for event in own if plan.start <= event["at"] < plan.end]
-    flips = _list_event_flips(in_range) if target == DEFAULT else _list_incident_flips(incidents)
+    flips = _list_event_flips(own) if target == DEFAULT else _list_incident_flips(incidents)
     return {
         "target": target,
         "from": plan.start,
@@ -115,25 +116,28 @@ def build_history(
         ],
         "flips": [flip for flip in flips if plan.start <= flip["at"] < plan.end],
         "incidents": [incident.as_json() for incident in incidents if incident.overlaps(plan.start, plan.end)],
-        "events": format_events(in_range),
+        "events": format_events(own, plan.start, plan.end),
     }
 
 
-def format_events(events: Sequence[Event]) -> list[responses.Event]:
-    """Return events as JSON, newest first.
+def format_events(events: Sequence[Event], start: float = 0, end: float = math.inf) -> list[responses.Event]:
+    """Return the events of [start, end) as JSON, newest first. An outage counts if any part of it is in that range."""
+    listed: list[responses.Event] = [
+        {"at": event["at"], "kind": event["kind"], "text": describe_event(event)}
+        for event in events
+        if start <= event["at"] < end and parse_outage(event) is None
+    ]
+    listed += [_format_outage(outage) for outage in list_outages(events) if outage.overlaps(start, end)]
+    return sorted(listed, key=lambda event: event["at"], reverse=True)
 
-    A pause is listed once, from its earliest start, though each process of the API and the supervisor may report it.
-    """
-    listed: list[responses.Event] = []
-    paused_until: dict[str, float] = {}  # by role
-    newest_first = sorted(events, key=lambda event: event["at"], reverse=True)
-    for event in reversed(newest_first):
-        if "role" in event and "lasted" in event:
-            if event["at"] < paused_until.get(event["role"], 0):
-                continue
-            paused_until[event["role"]] = event["at"] + event["lasted"]
-        listed.append({"at": event["at"], "kind": event["kind"], "text": describe_event(event)})
-    return listed[::-1]
+
+def _format_outage(outage: ProcessOutage) -> responses.Event:
+    return {
+        "at": outage.start,
+        "kind": outage.kind.value,
+        "text": outage.describe(),
+        "outage": {"process": outage.process, "until": outage.end, "how": outage.how, "is_open": outage.is_open},
+    }
 
 
 def _list_event_flips(events: Sequence[Event]) -> list[responses.Flip]:

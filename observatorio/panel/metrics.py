@@ -22,7 +22,7 @@ from observatorio.panel.panel import Read
 from observatorio.panel.snapshot import Snapshot, compute_queue_age, count_refused_commands
 from observatorio.panel.target_board import TargetBoard
 from observatorio.watch.incidents import compute_reliability
-from observatorio.watch.targets.events import ROLES
+from observatorio.watch.outages import ROLES
 from observatorio.watch.targets.roster import WatchedTarget
 
 LIMITS = [*(f"{bound:g}" for bound in BOUNDS), "+Inf"]

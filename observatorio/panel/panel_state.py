@@ -30,6 +30,8 @@ from observatorio.panel.availability import (
 from observatorio.panel.history import format_events
 from observatorio.panel.snapshot import RECENT_ITEMS, Snapshot, compute_queue_age, count_refused_commands
 from observatorio.panel.target_rows import Overview, build_summary
+from observatorio.watch.targets.events import make_outage_event
+from observatorio.watch.worker_restarts import detect_silences
 
 VERSION = 1
 TIMELINE = 300  # seconds
@@ -119,6 +121,7 @@ def build_state(
     consumers = list_consumers(facts.workers, now, supervised, facts.write_refusal)
     problems = describe_problems(consumers, facts.errors, supervised, facts.services)
     problems += [failure.describe() for failure in facts.failing_channels.values()]
+    silences = map(make_outage_event, detect_silences(facts.workers, now))
     return {
         "now": now,
         "version": VERSION,
@@ -136,7 +139,7 @@ def build_state(
         },
         "windows": [{"window": name, **value.as_json()} for name, value in figures.items()],
         "timeline": build_timeline(facts, plan.timeline),
-        "events": format_events(facts.events),
+        "events": format_events([*facts.events, *facts.open_outages, *silences]),
         "stations": [_describe_station(facts, now, station, consumers) for station in STATIONS],
         "problems": problems if broker["ok"] else [],
         "errors": [cast("responses.CodeError", error.to_json()) for error in facts.errors],

@@ -149,11 +149,20 @@ class Shields(TypedDict):
     color: str
 
 
+@_described(N_("El corte de un proceso. Volvió en `until`, o, con `is_open`, entonces aún no había vuelto."))
+class Outage(TypedDict):
+    process: str
+    until: float | None
+    how: str
+    is_open: bool
+
+
 @_described(N_("Eventos registrados por el monitor."))
 class Event(TypedDict):
     at: float
     kind: Literal["restart", "fault", "flip"]
     text: str
+    outage: NotRequired[Outage]
 
 
 @_described(N_("Percentiles."))

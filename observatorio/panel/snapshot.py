@@ -32,7 +32,7 @@ from observatorio.counters.call_center import (
 from observatorio.counters.time_buckets import Chunk, unpack_chunk
 from observatorio.watch.alerts.health import ChannelFailure, decode_failures
 from observatorio.watch.targets.events import Event
-from observatorio.watch.targets.journal import decode_events, decode_receptor
+from observatorio.watch.targets.journal import decode_events, decode_open_outages, decode_receptor
 from observatorio.watch.targets.state import TargetState
 
 RECENT_ITEMS = 20  # checks and events
@@ -60,6 +60,7 @@ class Snapshot(NamedTuple):
     errors: Sequence[RoleError] = ()
     failing_channels: Mapping[str, ChannelFailure] = {}
     services: Sequence[ServiceReport] = ()
+    open_outages: Sequence[Event] = ()
     log_tail: Sequence[str] = ()  # the last lines of logs.txt
     write_refusal: str = ""  # the error code while the store refuses writes
 
@@ -86,6 +87,7 @@ def _list_fields(minute: int, chunks: Sequence[Chunk]) -> dict[str, _Field]:
         "failing_channels": _Field([store.CHANNEL_FAILURES], Pipeline.hgetall, decode_failures),
         "services": _Field([store.SERVICES], Pipeline.hgetall, decode_services),
         "totals": _Field([store.TOTALS], Pipeline.hgetall, decode_totals),
+        "open_outages": _Field([store.OPEN_OUTAGES], Pipeline.hgetall, decode_open_outages),
         "events": _Field([store.EVENTS], _queue_newest, decode_events),
         "recent": _Field([store.RECENT], _queue_newest, decode_recent),
         "log_tail": _Field([store.LOG_TAIL], Pipeline.get, lambda reply: clean_lines(reply or "").splitlines()),

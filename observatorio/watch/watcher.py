@@ -17,10 +17,10 @@ from comun.store.retry import Loop, start_periodic
 from observatorio.counters.buffer import CountBuffer
 from observatorio.counters.call_center import CounterStore
 from observatorio.counters.time_buckets import Count
-from observatorio.watch.targets.events import make_event
+from observatorio.watch.targets.events import make_event, make_outage_event
 from observatorio.watch.targets.follower import LONGEST_STALL, TargetWatcher
-from observatorio.watch.targets.journal import Journal
-from observatorio.watch.worker_restarts import detect_restarts, is_reported, read_send_time
+from observatorio.watch.targets.journal import Journal, build_commands
+from observatorio.watch.worker_restarts import detect_restarts, read_send_time
 
 TICK = 1.0  # seconds between polls
 
@@ -107,11 +107,10 @@ class Watcher:
     def _record_restarts(self, now: float) -> None:
         detected = detect_restarts(heartbeat.read_beats(self._client), now)
         for restart in detected:
-            if not is_reported(restart, self._journal.events(limit=20)):
-                self._journal.write(events=[restart.event])
-            # Count the restart and delete the old heartbeat atomically, so that it is counted exactly once.
-            delete_heartbeat = ("HDEL", store.WORKERS, restart.gone)
-            self._counters.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), [delete_heartbeat])
+            events = [make_outage_event(restart.outage)] if restart.outage else []
+            # Count the restart, record it and delete the old heartbeat atomically, so that each is done exactly once.
+            commands = [("HDEL", store.WORKERS, restart.gone), *build_commands(events, (), ())]
+            self._counters.count({}, {f"restarts:{restart.role}": 1}, self._writer.next(), commands)
 
     def _record_broker_restart(self, now: float) -> None:
         """Detect a change of Redis run id: a failover, or a restart too quick for any command to fail.

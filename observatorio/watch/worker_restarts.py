@@ -1,17 +1,15 @@
-"""Detect worker restarts from heartbeats, and read the send time of a queued message."""
+"""Detect worker restarts and silences from heartbeats, and read the send time of a queued message."""
 
 import base64
 import binascii
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
 from comun.errors import MalformedMessage
 from comun.ids import parse_id, requested_at
-from comun.store.heartbeat import MAX_SILENCE
-from observatorio.watch.targets.events import ROLES, Event, make_event
-
-RESTART_GROUPING = 2.0  # seconds within which restarts of one role are reported as a single event
+from comun.store.heartbeat import MAX_SILENCE, MISSED, estimate_stop
+from observatorio.watch.outages import ROLES, OutageKind, ProcessOutage
 
 Beat = dict[str, Any]
 
@@ -20,14 +18,8 @@ class Restart(NamedTuple):
     """A worker that exited or stopped sending heartbeats, and is replaced by another."""
 
     role: str
-    at: float  # epoch seconds; the exit time if known, otherwise the replacement's start
     gone: str  # the name of the old worker's heartbeat, to be deleted
-    born: float  # epoch seconds; the old worker's start, or its exit time if the supervisor saw it
-    how: str = ""  # the exit reason, if the supervisor saw it
-
-    @property
-    def event(self) -> Event:
-        return make_event(self.at, "restart", role=self.role, how=self.how)
+    outage: ProcessOutage | None = None  # None if the supervisor saw the exit, since it records the outage itself
 
 
 def detect_restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
@@ -37,7 +29,7 @@ def detect_restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
     without a replacement is missing, not restarted.
     """
     ended = {name: beat for name, beat in beats.items() if beat.get("ended") is not None and beat["role"] in ROLES}
-    detected = [Restart(beat["role"], beat["ended"], name, beat["ended"], beat["how"]) for name, beat in ended.items()]
+    detected = [Restart(beat["role"], name) for name, beat in ended.items()]
     replacements = sorted(beats.keys() - ended.keys(), key=lambda name: float(beats[name]["started"]))
     for name in sorted(beats, key=lambda name: float(beats[name]["beat"])):
         old = beats[name]
@@ -47,20 +39,31 @@ def detect_restarts(beats: Mapping[str, Beat], now: float) -> list[Restart]:
             new = beats[other]
             # Allow one second of overlap with the old worker's last heartbeat.
             if other != name and _has_same_role_and_host(old, new) and new["started"] >= old["beat"] - 1.0:
-                detected.append(Restart(old["role"], new["started"], name, old["started"]))
+                ended_at = min(estimate_stop(old["beat"]), new["started"])
+                outage = ProcessOutage(OutageKind.EXIT, old["role"], ended_at, new["started"])
+                detected.append(Restart(old["role"], name, outage))
                 replacements.remove(other)
                 break
     return detected
 
 
-def is_reported(restart: Restart, events: Iterable[Event]) -> bool:
-    """Return whether `events` already reports this restart. Processes of a role that restart together share an event.
+def detect_silences(beats: Collection[Beat], now: float) -> list[ProcessOutage]:
+    """Return an open outage for each role whose processes have all stopped beating, while another one still beats.
 
-    A process that started after that event and then restarts itself gets a new one.
+    Without that witness, it may be the store that takes no beats. Once it takes them again, each process needs a few
+    seconds to notice, so the witness must have been steady for longer.
     """
-    event = restart.event
-    times = [earlier["at"] for earlier in events if earlier["text"] == event["text"]]
-    return any(at == event["at"] or (abs(at - event["at"]) <= RESTART_GROUPING and restart.born < at) for at in times)
+    live_beats = [beat for beat in beats if beat.get("ended") is None and beat["role"] in ROLES]
+    witnessed_times = [
+        beat["beat"] for beat in live_beats if beat["beat"] - beat.get("steady_since", beat["beat"]) > MAX_SILENCE
+    ]
+    witnessed_at = min(now, max(witnessed_times, default=0.0))
+    last_beats = {beat["role"]: beat["beat"] for beat in sorted(live_beats, key=lambda beat: beat["beat"])}
+    return [
+        ProcessOutage(OutageKind.SILENCE, role, estimate_stop(last_beat), witnessed_at, is_open=True)
+        for role, last_beat in last_beats.items()
+        if witnessed_at - last_beat > MISSED
+    ]
 
 
 def read_send_time(raw: str | None) -> int | None:

@@ -29,13 +29,13 @@ def test_it_asks_by_itself_and_marks_restarts_and_the_time_nobody_watched(start_
     wait_until(lambda: all(station["state"] == "up" for station in state(suite)["stations"]), 20)
 
     os.kill(suite.pid("platform"), signal.SIGKILL)
-    wait_until(lambda: told(suite, "restart", "La plataforma de mensajes se reinició"), 40)
+    wait_until(lambda: told(suite, "restart", "La plataforma de mensajes terminó"), 40)
 
     os.kill(suite.pid("broker"), signal.SIGKILL)
-    wait_until(lambda: told(suite, "restart", "El broker se reinició"), 40)
+    wait_until(lambda: told(suite, "restart", "El broker terminó"), 40)
 
     os.kill(suite.pid("monitor"), signal.SIGKILL)
-    wait_until(lambda: told(suite, "restart", "El trabajador del monitor se reinició"), 40)
+    wait_until(lambda: told(suite, "restart", "El trabajador del monitor terminó"), 40)
     wait_until(lambda: minute(suite)["unknown_seconds"] > 0, 40)
 
     before = minute(suite)["service"]["good"]

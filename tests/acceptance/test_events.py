@@ -28,7 +28,9 @@ def state(suite: Suite) -> dict[str, Any]:
 
 
 def restarts(suite: Suite) -> list[str]:
-    return [event["text"] for event in state(suite)["events"] if event["kind"] == "restart"]
+    """Return the restarts that are over, without their lengths."""
+    events = [event for event in state(suite)["events"] if event["kind"] == "restart"]
+    return [event["text"].partition(" y volvió")[0] for event in events if not event["outage"]["is_open"]]
 
 
 def serving(suite: Suite) -> list[dict[str, Any]]:
@@ -44,7 +46,7 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
     start_suite: Callable[..., Suite], tmp_path: Path
 ) -> None:
     suite = start_suite()
-    killed = "El receptor de call center se reinició (señal SIGKILL)"
+    killed = "El receptor de call center terminó (señal SIGKILL)"
     words = ["--rate", "20/s", "--duration", "90s", "--runs", str(tmp_path / "runs")]
     load = subprocess.Popen(suite.command("load", *words), env=suite.env, cwd=ROOT, stdout=subprocess.PIPE, text=True)
     wait_until(lambda: list(tmp_path.glob("runs/*/records.jsonl")), 20)
@@ -52,7 +54,7 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
     for kill in range(5):
         old = cast(int, wait_until(lambda before=old: (pid := suite.ready_pid("callcenter")) != before and pid, 20))
         os.kill(old, signal.SIGKILL)
-        wait_until(lambda number=kill: restarts(suite).count(killed) == number + 1, 10)
+        wait_until(lambda number=kill: restarts(suite).count(killed) == number + 1, 30)
         assert running(suite, "callcenter") <= 1
     wait_until(lambda: suite.ready_pid("callcenter") not in (None, old), 20)
     load.send_signal(signal.SIGINT)  # what was asked until now is judged
@@ -60,13 +62,13 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
 
     folder = records.find_folder(tmp_path / "runs" / "latest")
     found = Counter((event.kind, event.code) for event in events.read_events(folder) if event.name == "callcenter")
-    assert found == {(EventKind.ENDED, -9): 5, (EventKind.STARTED, None): 5, (EventKind.READY, None): 5}
+    kinds = [(EventKind.ENDED, -9), (EventKind.STARTED, None), (EventKind.READY, None), (EventKind.DOWN, None)]
+    assert found == dict.fromkeys(kinds, 5)
     page = (folder / "report.html").read_text()
     for text in (output, re.sub("<time[^>]*>|</time>", "", page)):
-        assert re.search(r"«callcenter» terminó 5 veces \(señal SIGKILL\): (\d\d:\d\d:\d\d(, )?){5}", text), text[
-            -3_000:
-        ]
-        assert re.search(r"«callcenter» arrancó 5 veces: (\d\d:\d\d:\d\d(, )?){5}", text)
+        lines = re.findall(rf"{re.escape(killed)} y volvió \d+\ss después: ([\d:–,\s]+)", text)
+        assert "".join(lines).count("–") == 5, text[-3_000:]
+        assert "«callcenter» arrancó" not in text
     assert "lost==0: cumple" in output
     made_with = records.read_plan(folder)["made_with"]
     assert made_with["of"] == "suite"
@@ -87,7 +89,7 @@ def test_an_orderly_end_and_start_is_no_restart(launch_suite: Callable[..., Suit
     assert state(second)["events"] == []
     os.kill(second.pid("platform"), signal.SIGKILL)
     told = wait_until(lambda: restarts(second), 20)
-    assert told == ["La plataforma de mensajes se reinició (señal SIGKILL)"]
+    assert told == ["La plataforma de mensajes terminó (señal SIGKILL)"]
 
 
 def test_a_killed_process_of_the_api_is_an_event_too(start_suite: Callable[..., Suite]) -> None:
@@ -104,6 +106,7 @@ def test_a_killed_process_of_the_api_is_an_event_too(start_suite: Callable[..., 
             return restarts(suite)
         return []
 
-    assert wait_until(told, 20) == ["La API del monitor se reinició (uno de sus procesos)"]
+    (restart,) = wait_until(told, 20)  # it has a length only if no other process was serving
+    assert re.fullmatch(r"La API del monitor (se reinició|terminó) \(uno de sus procesos\)", restart)
     found = event_log.read_events(suite.var_dir, began, time.time_ns() // 1000)
     assert [(event.kind, event.name) for event in found] == [(EventKind.ENDED, NAME)]

@@ -88,7 +88,7 @@ def expect_pause(page: Page, who: str, start: float, end: float) -> None:
     """Expect one event, to within the second between two heartbeats and the rounding of its figures."""
     event = page.locator("#events li", has_text=f"{who} did not respond for")
     expect(event).to_have_count(1)
-    told = re.match(r"(\S+) .* for (\d+)", event.inner_text())
+    told = re.match(r"([\d:]+)–.* for (\d+)", event.inner_text())
     assert told
     assert told[1] in {f"{datetime.fromtimestamp(start + shift, UTC):%H:%M:%S}" for shift in range(-2, 3)}
     assert int(told[2]) == pytest.approx(end - start, abs=2.5)
@@ -120,7 +120,7 @@ def test_a_pause_that_ends_in_a_restart_keeps_its_start_and_length(suite: Suite,
         requests.get(f"{suite.url}/status", timeout=60).raise_for_status()
         wait_until(lambda: not psutil.pid_exists(pid), 6 * HANG_TIMEOUT)
     end = time.time()
-    expect(page.locator("#events")).to_contain_text("The message platform restarted (signal SIGKILL)")
+    expect(page.locator("#events")).to_contain_text("The message platform ended (signal SIGKILL) and was back")
     expect_pause(page, "The message platform", start, end)
     wait_until(lambda: suite.ready_pid("platform"), 30)
 

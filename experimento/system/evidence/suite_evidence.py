@@ -22,7 +22,7 @@ from comun.ledger_format import LEDGER
 from comun.messages import DEADLINE, QUEUES, Role, Status
 from comun.secrets import mask_url
 from comun.store import heartbeat, receptor_choice
-from comun.store.entries import DECODE_ERRORS
+from comun.store.entries import DECODE_ERRORS, parse_time
 from comun.store.outbox import Outbox
 from comun.store.role_errors import RoleError
 from comun.text import clean
@@ -41,6 +41,9 @@ from experimento.system.evidence.delivery import MonitorResults, WorkerWatch, wa
 from experimento.system.evidence.monitor_api import MonitorApi, MonitorState
 from experimento.system.file.schema import Put
 from experimento.system.suite_address import get_host_and_port, is_local_url, is_own_suite
+from observatorio.watch.outages import OutageKind, ProcessOutage
+from observatorio.watch.targets.events import list_outages
+from observatorio.watch.targets.journal import Journal
 
 _RECEPTOR_FAULTS = ("receptor-slow", "receptor-hanging", "receptor-malformed", "receptor-down")
 _MOST_ASKED = 3_000  # results that are read over HTTP, one request each
@@ -148,17 +151,18 @@ class SuiteEvidence:
         """Return the source of events and the events between `start` and `end` (microseconds).
 
         The source is the supervisor, or else the monitor. It is None if neither is available or the load went to
-        another suite.
+        another suite. Both add the panel's outages, also those that began earlier or have not ended.
         """
         if not is_own_suite(self.url, self.settings):
             return None, []
-        if running.read_supervised(self.settings.var_dir) is not None:
+        if suite := running.read_supervised(self.settings.var_dir):
             with suppress(OSError):
-                return "supervisor", event_log.read_events(self.settings.var_dir, start, end)
+                logged_events = event_log.read_events(self.settings.var_dir, start, end)
+                return "supervisor", [*logged_events, *_read_outages(suite, start, end)]
         try:
             path = f"/api/history?from={start // 1_000_000}&to={end // 1_000_000 + 1}"
             events = [_parse_event(entry) for entry in self.api.fetch_json(path)["events"]]
-            return "monitor", [event for event in events if start <= event.at <= end]
+            return "monitor", [event for event in events if event.at <= end and (event.until or event.at) >= start]
         except (HttpError, *DECODE_ERRORS):
             return None, []
 
@@ -379,5 +383,28 @@ def _select_errors(errors: Sequence[RoleError], start: float) -> list[RoleError]
     return [error for error in errors if error.at >= start or error.is_lasting]
 
 
+def _read_outages(suite: Running, start: int, end: int) -> list[Event]:
+    """Return the panel's outages between two times (microseconds). They come from the store, as the API may be out."""
+    try:
+        timeline = Journal(store.connect(suite.store)).read_timeline(time.time())
+    except StoreUnavailable:
+        note = _("el broker no contestaba al terminar, así que no se sabe si algún proceso estuvo en pausa")
+        return [Event(EventKind.NOTED, "broker", end, detail=note)]
+    return [Event.from_outage(outage) for outage in list_outages(timeline) if outage.overlaps(start / 1e6, end / 1e6)]
+
+
 def _parse_event(event: Any) -> Event:
-    return Event(EventKind.NOTED, "monitor", round(float(event["at"]) * 1e6), detail=clean(event["text"]))
+    """Parse an event of `/api/history`. Raises one of DECODE_ERRORS."""
+    at = parse_time(event["at"])
+    if "outage" not in event:
+        return Event(EventKind.NOTED, "monitor", round(at * 1e6), detail=clean(event["text"]))
+    fields = event["outage"]
+    outage = ProcessOutage(
+        kind=OutageKind(event["kind"]),
+        process=clean(fields["process"]),
+        start=at,
+        end=None if fields["until"] is None else parse_time(fields["until"]),
+        how=clean(fields["how"]),
+        is_open=bool(fields["is_open"]),
+    )
+    return Event.from_outage(outage)

@@ -23,7 +23,15 @@ const AGAIN = 5; // retry delay after a failed request, in seconds
 const SHOWN = 6; // events that are listed until the user expands the list; all are marked on the chart
 
 const sum = (counts) => counts.reduce((total, n) => total + n, 0);
-const eventKey = ({ at: when, text }) => `${when} ${text}`;
+const eventKey = ({ at: when, kind, text, outage }) => `${when} ${kind} ${outage?.process ?? text}`;
+const endOf = ({ at: when, outage }) => outage?.until ?? when;
+
+/** Return whether two events are readings of the same one. An outage's times may be corrected while it is reported. */
+function isSameEvent(one, other) {
+  if (!one.outage) return eventKey(one) === eventKey(other);
+  const isSameProcess = one.kind === other.kind && one.outage.process === other.outage?.process;
+  return isSameProcess && one.at <= endOf(other) && other.at <= endOf(one);
+}
 
 /** Fills the elements of templates/panel_chart.html whose ids start with `prefix`. */
 export class Chart {
@@ -111,10 +119,13 @@ export class Chart {
     return { start: points[0]?.at ?? 0, step, ...Object.fromEntries(names.map((name) => [name, points.map((point) => point[name])])) };
   }
 
-  /** Return the span's events. The state has only the latest, but has them first. */
+  /** Return the span's events. The state has only the latest and the open outages, but has them first. */
   events() {
-    const byKey = new Map([...this.view.history?.events ?? [], ...this.state.events].map((event) => [eventKey(event), event]));
-    return [...byKey.values()].filter(({ at: when, kind }) => when >= this.start && (kind !== 'flip' || this.view.target === DEFAULT));
+    const recent = this.state.events;
+    const older = (this.view.history?.events ?? [])
+      .filter((event) => !event.outage?.is_open && !recent.some((other) => isSameEvent(event, other)));
+    return [...older, ...recent]
+      .filter((event) => endOf(event) >= this.start && (event.kind !== 'flip' || this.view.target === DEFAULT));
   }
 
   /** Return the span's incidents. The state has the latest version of the recent ones. */
@@ -153,8 +164,18 @@ export class Chart {
   showEvents() {
     const events = this.events().sort((one, other) => other.at - one.at);
     const shown = fold(events, SHOWN, this.$('all-events'), () => this.showEvents(), _('Mostrar los {n}', { n: count(events.length) }));
-    reconcile(this.$('events'), shown, eventKey, ({ kind, text }) => make('li', { 'data-kind': kind }, make('time'), ` ${text}`),
-      (row, { at: when }) => write(row.firstChild, this.moment(when)));
+    reconcile(this.$('events'), shown, eventKey, ({ kind }) => make('li', { 'data-kind': kind }, make('time'), ' ', make('span')),
+      (row, event) => {
+        write(row.firstChild, this.describeTimes(event));
+        write(row.lastChild, event.text);
+      });
+  }
+
+  /** Return when an event happened and, if it is an outage that is over, when the process was back. */
+  describeTimes({ at: when, outage }) {
+    const hasReturned = outage?.until != null && !outage.is_open;
+    const moments = hasReturned ? [when, outage.until] : [when];
+    return [...new Set(moments.map((time) => this.moment(time)))].join('–');
   }
 }
 

@@ -133,9 +133,27 @@ export function keepFocus(heir, change) {
   if (isGone && [focused, document.body].includes(document.activeElement)) heir.focus({ preventScroll: true });
 }
 
+const CONTROLS = 'a[href], button, input, select, summary';
+const canTakeFocus = (element) => !element.disabled && element.checkVisibility();
+const openers = new Map(); // by dialog: the control that opened it, and then that control's ancestors
+
+function listWithAncestors(element) {
+  return element && element !== document.body ? [element, ...listWithAncestors(element.parentElement)] : [];
+}
+
+/** Focus the control that opened a dialog or, if it has gone meanwhile, the first one in what is left around it. */
+function restoreFocus(dialog) {
+  if (document.activeElement !== document.body && canTakeFocus(document.activeElement)) return;
+  const nearby = openers.get(dialog).flatMap((element) => (element.matches(CONTROLS) ? element : [...element.querySelectorAll(CONTROLS)]));
+  (nearby.find(canTakeFocus) ?? $('main')).focus({ preventScroll: true });
+}
+
 /** Show a dialog, with an entry in the browser's history so that Back closes it. */
 export function openDialog(dialog, address = location.href) {
-  if (!dialog.open) dialog.showModal();
+  if (!dialog.open) {
+    openers.set(dialog, listWithAncestors(document.activeElement));
+    dialog.showModal();
+  }
   if (isInHistory(dialog)) history.replaceState(history.state, '', address); // after a reload, or Forward
   else history.pushState([...document.querySelectorAll('dialog[open]')].map(({ id }) => id), '', address);
 }
@@ -143,7 +161,11 @@ export function openDialog(dialog, address = location.href) {
 const isInHistory = ({ id }) => history.state?.includes(id);
 
 for (const dialog of document.querySelectorAll('dialog')) {
-  dialog.addEventListener('close', () => !dialog.open && isInHistory(dialog) && history.back());
+  dialog.addEventListener('close', () => {
+    if (dialog.open) return; // it was reopened before this event was delivered
+    restoreFocus(dialog);
+    if (isInHistory(dialog)) history.back();
+  });
   addEventListener('popstate', () => isInHistory(dialog) || dialog.close());
 }
 

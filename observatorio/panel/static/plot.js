@@ -84,10 +84,14 @@ function drawEvents({ ctx, bbox, valToPos }, events) {
   ctx.save();
   ctx.lineWidth = pixel;
   ctx.setLineDash([4 * pixel, 3 * pixel]);
-  for (const { at: when, kind } of events) {
+  for (const { at: when, kind, outage } of events) {
     const x = Math.round(valToPos(when, 'x', true));
-    if (x < bbox.left || x > bbox.left + bbox.width) continue;
     ctx.strokeStyle = ctx.fillStyle = colour(kind);
+    if (outage?.until != null) { // a bar above the plot shows how long it lasted
+      const [from, to] = [Math.max(x, bbox.left), Math.min(valToPos(outage.until, 'x', true), bbox.left + bbox.width)];
+      ctx.fillRect(from, bbox.top - 10 * pixel, Math.max(0, to - from), 3 * pixel);
+    }
+    if (x < bbox.left || x > bbox.left + bbox.width) continue;
     ctx.stroke(new Path2D(`M${x} ${bbox.top}v${bbox.height}`));
     ctx.fill(new Path2D(`M${x} ${bbox.top}l${-5 * pixel} ${-10 * pixel}h${10 * pixel}z`));
   }

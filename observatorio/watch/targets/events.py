@@ -1,23 +1,14 @@
 """Timeline events (state changes, restarts and faults) and their translated descriptions."""
 
-import re
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Literal, NotRequired, TypedDict, cast
 
 from comun.config.targets import DEFAULT
-from comun.i18n.figures import count
-from comun.i18n.language import N_, _
-from comun.messages import Role, Status
+from comun.i18n.language import _
+from comun.messages import Status
 from observatorio.watch.incidents import Incident
-
-ROLES = {role.id: role.title for role in Role}
-BROKER = N_("El broker")
-_EXIT_REASONS = (  # patterns of the supervisor's Spanish exit reasons, and their translatable texts
-    (re.compile(r"código (?P<what>\d+)"), N_("código {what}")),
-    (re.compile(r"señal (?P<what>\w+)"), N_("señal {what}")),
-    (re.compile(r"uno de sus procesos"), N_("uno de sus procesos")),
-)
+from observatorio.watch.outages import BROKER, OutageKind, ProcessOutage, merge_sightings
 
 
 class Event(TypedDict):
@@ -28,10 +19,12 @@ class Event(TypedDict):
     text: str
     before: NotRequired[str]  # flip: the previous status
     after: NotRequired[str]  # flip: the new status
-    role: NotRequired[str]  # restart or fault: the role's id, or empty for the broker
-    service: NotRequired[str]  # fault: the name of a user's service
+    process: NotRequired[str]  # restart or fault: the name of the process, as in `ProcessOutage`
+    role: NotRequired[str]  # instead of `process`: the role's id, or empty for the broker
+    service: NotRequired[str]  # instead of `process`, from earlier releases: the name of a user's service
     how: NotRequired[str]  # restart: the exit reason, if the supervisor saw it
-    lasted: NotRequired[float]  # fault: seconds for which the role, the service or else the broker did not respond
+    lasted: NotRequired[float]  # restart or fault: seconds without that process, or else without the broker
+    is_open: NotRequired[bool]  # the process was still away after those seconds
     begins: NotRequired[str]  # fault: the name of an injected fault that begins or ends
     ends: NotRequired[str]
 
@@ -51,26 +44,36 @@ def describe_event(event: Event) -> str:
         return _("Experimento: empieza el fallo «{name}»", name=event["begins"])
     if "ends" in event:
         return _("Experimento: termina el fallo «{name}»", name=event["ends"])
-    process = _(ROLES.get(event.get("role", ""), BROKER))
-    if "service" in event:
-        process = _("El servicio «{name}»", name=event["service"])
-    if "lasted" in event:
-        return _("{who} no respondió durante {seconds}\u202fs", who=process, seconds=count(event["lasted"]))
-    if "role" not in event:
-        return event["text"]
-    reason = event.get("how")
-    return (
-        _("{who} se reinició ({how})", who=process, how=_translate_exit_reason(reason))
-        if reason
-        else _("{who} se reinició", who=process)
+    outage = parse_outage(event)
+    return outage.describe() if outage else event["text"]
+
+
+def make_outage_event(outage: ProcessOutage) -> Event:
+    event = make_event(outage.start, outage.kind.value, process=outage.process, how=outage.how)
+    if outage.end is not None:
+        event["lasted"] = max(0.0, outage.end - outage.start)  # the clock may have been set back
+    if outage.is_open:
+        event["is_open"] = True
+    return {**event, "text": describe_event(event)}
+
+
+def parse_outage(event: Event) -> ProcessOutage | None:
+    """Return the outage that an event records, or None if it is about something else."""
+    if event["kind"] == "flip" or not event.keys() & {"process", "role", "lasted"}:
+        return None
+    return ProcessOutage(
+        kind=OutageKind(event["kind"]),
+        process=event.get("process") or event.get("service") or event.get("role") or BROKER,
+        start=event["at"],
+        end=event["at"] + event["lasted"] if "lasted" in event else None,
+        how=event.get("how", ""),
+        is_open=event.get("is_open", False),
     )
 
 
-def _translate_exit_reason(reason: str) -> str:
-    for pattern, text in _EXIT_REASONS:
-        if match := pattern.fullmatch(reason):
-            return _(text, **match.groupdict())
-    return reason
+def list_outages(events: Iterable[Event]) -> list[ProcessOutage]:
+    """Return the outages among events, each once, oldest first."""
+    return merge_sightings(filter(None, map(parse_outage, events)))
 
 
 def rebuild_incidents(events: Iterable[Event], down: tuple[Status, float] | None) -> list[Incident]:

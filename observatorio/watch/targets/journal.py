@@ -1,7 +1,7 @@
 """Redis storage for timeline events and each channel's queue of undelivered alerts."""
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import cast
 
@@ -9,7 +9,7 @@ import redis
 
 from comun import store
 from comun.messages import Status
-from comun.store import Command, entries
+from comun.store import Command, entries, heartbeat
 from comun.store.timeline import MAX_EVENTS
 from observatorio.counters.commands import push_items
 from observatorio.watch.alerts.delivery import (
@@ -19,12 +19,15 @@ from observatorio.watch.alerts.delivery import (
     list_replaced_subjects,
     name_subject,
 )
+from observatorio.watch.outages import ROLES, ProcessOutage
 from observatorio.watch.targets.alerts import Alert
 from observatorio.watch.targets.codec import decode_state
-from observatorio.watch.targets.events import ROLES, Event
+from observatorio.watch.targets.events import Event, make_outage_event
 from observatorio.watch.targets.state import TargetState
+from observatorio.watch.worker_restarts import detect_silences
 
 MAX_ALERTS = 10_000  # maximum undelivered alerts per channel: five outages of 1,000 targets
+OPEN_OUTAGES_TTL = 30 * 86_400  # seconds; the panel's longest span
 
 
 class Journal:
@@ -41,6 +44,25 @@ class Journal:
         """Read the last events, newest first. Raises StoreUnavailable."""
         return decode_events(entries.fetch_reply(self._client, "LRANGE", store.EVENTS, 0, limit - 1))
 
+    def read_timeline(self, now: float) -> list[Event]:
+        """Read all events, with those of the outages that are open at `now`. Raises StoreUnavailable."""
+        # In this order, an outage that ends meanwhile is read twice, and is never missed.
+        silences = detect_silences(heartbeat.read_beats(self._client).values(), now)
+        open_outages = decode_open_outages(entries.fetch_reply(self._client, "HGETALL", store.OPEN_OUTAGES))
+        return [*self.events(), *open_outages, *map(make_outage_event, silences)]
+
+    def write_outages(self, outages: Iterable[ProcessOutage]) -> None:
+        """Atomically update the open outages, and move the finished ones to the events. Raises StoreUnavailable."""
+        commands: list[Command] = []
+        for outage in outages:
+            field = f"{outage.process}:{outage.kind}:{outage.start}"
+            event = make_outage_event(outage)
+            if outage.is_open:
+                commands.append(("HSET", store.OPEN_OUTAGES, field, json.dumps(event)))
+            else:
+                commands += [("HDEL", store.OPEN_OUTAGES, field), *build_commands([event], (), ())]
+        self._execute([*commands, ("EXPIRE", store.OPEN_OUTAGES, OPEN_OUTAGES_TTL)])
+
     def write(
         self, *, events: Sequence[Event] = (), alerts: Sequence[Alert] = (), channels: Iterable[str] = ()
     ) -> None:
@@ -48,9 +70,12 @@ class Journal:
 
         Not idempotent: a retry after a lost reply adds the entries twice. Raises StoreUnavailable.
         """
+        self._execute(build_commands(events, alerts, channels))
+
+    def _execute(self, commands: Iterable[Command]) -> None:
         with store.translate_errors():
             pipe = self._client.pipeline()
-            for command in build_commands(events, alerts, channels):
+            for command in commands:
                 pipe.execute_command(*command)  # type: ignore[no-untyped-call]
             pipe.execute()
 
@@ -128,6 +153,11 @@ def decode_events(found: Iterable[str] | None) -> list[Event]:
     return entries.decode_entries(store.EVENTS, found or (), _decode_event)
 
 
+def decode_open_outages(reply: Mapping[str, str] | None) -> list[Event]:
+    """Decode the events of the open outages, skipping invalid entries."""
+    return entries.decode_entries(store.OPEN_OUTAGES, (reply or {}).values(), _decode_event)
+
+
 def decode_receptor(text: str | None) -> TargetState:
     """Decode the receptor's state. A missing or invalid value gives the initial state."""
     return entries.decode_single(store.RECEPTOR, text, decode_state) or TargetState()
@@ -143,9 +173,11 @@ def _decode_event(text: str) -> Event:
         raise ValueError("not a kind of event")
     if event.get("role") and event["role"] not in ROLES:
         raise ValueError("not a role")
-    texts = ("role", "service", "how", "begins", "ends")
+    texts = ("process", "role", "service", "how", "begins", "ends")
     fields |= {name: entries.parse_text(event[name]) for name in texts if name in event}
     fields |= {name: entries.parse_time(event[name]) for name in ("lasted",) if name in event}
+    if event.get("is_open") is True:
+        fields["is_open"] = True
     return cast(Event, fields)
 
 

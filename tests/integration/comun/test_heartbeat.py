@@ -1,5 +1,6 @@
 import json
 import os
+import signal
 import subprocess
 import sys
 import time
@@ -13,6 +14,7 @@ from comun.installation import ROOT
 from comun.store import heartbeat
 from comun.store.retry import list_failing_loops
 from experimento.supervision.probes import Probes, ProcessExit
+from observatorio.watch.targets.journal import Journal
 from tests.support.waiting import wait_until
 
 
@@ -81,6 +83,61 @@ def test_a_process_that_ends_in_order_takes_its_beat_back(broker_url: str, end: 
     )
     assert process.stdout == "beats\n", process.stderr
     assert len(heartbeat.read_beats(store.connect(broker_url))) == left
+
+
+STOPS_ITSELF = """
+import os, signal, sys, threading, time
+from comun import store
+from comun.store import heartbeat
+beats = 0
+
+def act(point):
+    if beats == 2 and point == sys.argv[2]:
+        os.kill(os.getpid(), signal.SIGSTOP)
+    if beats == 2 and (point, sys.argv[2]) == ("before the write", "slow store"):
+        time.sleep(3)
+    return 0
+
+def after():
+    global beats
+    act("after the write")
+    if beats == 1 and sys.argv[2] == "between beats":
+        threading.Timer(0.5, os.kill, (os.getpid(), signal.SIGSTOP)).start()
+    beats += 1
+
+def done():
+    global beats
+    act("before the write")
+    if beats == 2 and sys.argv[2] == "in a failed beat":
+        beats += 1
+        os.kill(os.getpid(), signal.SIGSTOP)
+        raise OSError("the beat fails")
+    return 0
+
+heartbeat.make_loop(store.connect(sys.argv[1]), "platform", done, after=after).start()
+while beats < 4:
+    time.sleep(0.05)
+"""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("point", ["before the write", "after the write", "between beats", "in a failed beat"])
+def test_a_pause_is_recorded_wherever_in_a_beat_it_begins(broker_url: str, point: str) -> None:
+    with subprocess.Popen([sys.executable, "-c", STOPS_ITSELF, broker_url, point], cwd=ROOT) as process:
+        os.waitpid(process.pid, os.WUNTRACED)
+        start = time.time()
+        time.sleep(3)
+        end = time.time()
+        process.send_signal(signal.SIGCONT)
+    (event,) = Journal(store.connect(broker_url)).events()
+    assert event["role"] == "platform"
+    assert (event["at"], event["at"] + event["lasted"]) == pytest.approx((start, end), abs=1)
+
+
+@pytest.mark.extended
+def test_a_slow_beat_is_no_pause(broker_url: str) -> None:
+    subprocess.run([sys.executable, "-c", STOPS_ITSELF, broker_url, "slow store"], cwd=ROOT, check=True)
+    assert Journal(store.connect(broker_url)).events() == []
 
 
 def test_who_was_seen_to_end_is_not_there_any_more_and_neither_is_what_it_left(broker_url: str) -> None:

@@ -14,6 +14,9 @@ from experimento.runs.events import Event, EventKind
 from experimento.supervision.event_log import EventLog
 from experimento.supervision.running import Running, publish, take_lock
 from experimento.system.evidence.suite_evidence import SuiteEvidence
+from observatorio.panel.history import format_events
+from observatorio.watch.outages import OutageKind, ProcessOutage
+from observatorio.watch.targets.journal import Journal
 from tests.support.stub import Handler, serving
 
 START, END = 1_790_000_000_000_000, 1_790_000_060_000_000
@@ -49,13 +52,52 @@ def test_a_supervisor_tells_what_lies_within_the_run(settings: Settings) -> None
     log.note(EventKind.ENDED, "logs", code=-9, at=START / 1e6 - 1)
     log.note(EventKind.ENDED, "logs", code=-9, at=START / 1e6 + 1)
     found = SuiteEvidence("http://127.0.0.1:5000/status", settings).happened(START, END)
-    assert found == ("supervisor", [Event(EventKind.ENDED, "logs", START + 1_000_000, -9)])
+    unknown = "el broker no contestaba al terminar, así que no se sabe si algún proceso estuvo en pausa"
+    assert found == (
+        "supervisor",
+        [Event(EventKind.ENDED, "logs", START + 1_000_000, -9), Event(EventKind.NOTED, "broker", END, detail=unknown)],
+    )
     assert SuiteEvidence("http://127.0.0.1:5001/status", settings).happened(START, END) == (None, [])  # another one's
     told = SuiteEvidence("http://127.0.0.1:5000/status", settings).told()["made_with"]
     assert (told["of"], told["settings"], told["commit"]) == ("suite", {"MONITOR_MAX_IN_FLIGHT": "60"}, "ab")
     assert told["versions"] == {"python": "3", "broker": None}  # it does not answer
     assert SuiteEvidence("http://127.0.0.1:5001/status", settings).told()["made_with"]["of"] == "load"
     os.close(lock)
+
+
+def test_a_run_has_the_outages_that_overlap_it_from_either_source(settings: Settings, broker_url: str) -> None:
+    start = START / 1e6
+    journal = Journal(store.connect(broker_url))
+    journal.write_outages(
+        [
+            ProcessOutage(OutageKind.SILENCE, "logs", start - 20, start - 10),
+            ProcessOutage(OutageKind.SILENCE, "logs", start - 5, start + 3),
+            ProcessOutage(OutageKind.EXIT, "platform", start + 50, start + 55, "código 3", is_open=True),
+            ProcessOutage(OutageKind.EXIT, "platform", start + 50, start + 61, "código 3", is_open=True),
+            ProcessOutage(OutageKind.SILENCE, "logs", start + 70, start + 80),
+        ]
+    )
+    expected = {
+        Event(EventKind.SILENT, "logs", START - 5_000_000, until=START + 3_000_000),
+        Event(EventKind.DOWN, "platform", START + 50_000_000, None, "código 3", START + 61_000_000, is_open=True),
+    }
+
+    class ShowsTimeline(Handler):
+        def do_GET(self) -> None:
+            self.answer(200, {"events": format_events(journal.read_timeline(start + 90))})
+
+    with serving("ok", ShowsTimeline) as stub:
+        own = replace(settings, monitor_port=stub.server_address[1])
+        source, events = SuiteEvidence(stub.url, own).happened(START, END)
+    assert (source, set(events)) == ("monitor", expected)
+
+    lock = take_lock(settings.var_dir)
+    assert lock is not None
+    publish(settings.var_dir, Running("http://127.0.0.1:5000", broker_url, settings.logs_dir, os.getpid()))
+    source, events = SuiteEvidence("http://127.0.0.1:5000/status", settings).happened(START, END)
+    os.close(lock)
+    assert (source, set(events)) == ("supervisor", expected)
+    assert {Event.from_line(event.to_line()) for event in events} == expected
 
 
 def test_without_a_supervisor_the_monitor_tells_what_it_noted(settings: Settings) -> None:

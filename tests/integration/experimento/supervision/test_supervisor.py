@@ -26,6 +26,7 @@ from experimento.supervision.plan import API, BROKER, LOGS, WORKERS, ChildSpec
 from experimento.supervision.probes import ProcessExit, WorkSnapshot
 from experimento.supervision.running import Running, read_supervised, take_lock
 from experimento.supervision.supervisor import Supervisor
+from observatorio.watch.outages import ProcessOutage
 from tests.support.waiting import is_gone, wait_until
 
 pytestmark = pytest.mark.extended
@@ -55,8 +56,8 @@ class Quiet:
     def report_services(self, services: Sequence[ServiceReport]) -> None:
         self.services = services
 
-    def report_stall(self, since: float, **who: str) -> None:
-        pass
+    def report_outages(self, outages: Sequence[ProcessOutage]) -> bool:
+        return True
 
     def tell_end(self, end: ProcessExit) -> bool:
         self.ends.append((end.role, end.how))

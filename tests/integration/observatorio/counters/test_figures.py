@@ -350,9 +350,9 @@ def test_a_worker_that_takes_the_place_of_a_silent_one_is_a_restart(bench: Bench
     watcher.look(bench.now + 1)
     events = Journal(bench.store).events()
     assert [(event["kind"], event["text"]) for event in events] == [
-        ("restart", "La plataforma de mensajes se reinició")
+        ("restart", "La plataforma de mensajes terminó y volvió 2\u202fs después")
     ]
-    assert events[0]["at"] == bench.now - 18
+    assert events[0]["at"] == bench.now - 19.5  # between its last beat and the next
     assert bench.figures.totals()["restarts:platform"] == 1
 
 

@@ -9,7 +9,7 @@ from comun.ids import new_id
 from comun.messages import Status
 from comun.store.heartbeat import filter_running
 from observatorio.watch.targets.events import describe_event, make_event
-from observatorio.watch.worker_restarts import Restart, detect_restarts, is_reported, read_send_time
+from observatorio.watch.worker_restarts import Restart, detect_restarts, detect_silences, read_send_time
 from tests.support.words import spanish
 
 NOW = 1_795_000_000.0
@@ -42,37 +42,37 @@ def beat(role: str, started: float, last: float, host: str = "here") -> dict[str
 )
 def test_a_restart_is_a_silent_worker_and_one_that_started_in_its_place(beats, expected):
     named = {f"{place}": each for place, each in enumerate(beats)}
-    assert [(each.role, each.at - NOW) for each in detect_restarts(named, NOW)] == [
+    assert [(each.role, each.outage.end - NOW) for each in detect_restarts(named, NOW)] == [
         (role, pytest.approx(at)) for role, at in expected
     ]
 
 
 def test_an_end_that_the_supervisor_saw_is_a_restart_at_once_whoever_follows():
     ended = {**beat("logs", -3, -3), "ended": NOW - 3, "how": "señal SIGKILL"}
-    [found] = detect_restarts({"old": ended, "new": beat("logs", -2, 0)}, NOW)
-    assert found.event == {
-        "at": NOW - 3,
-        "kind": "restart",
-        "text": "El log manager se reinició (señal SIGKILL)",
-        "role": "logs",
-        "how": "señal SIGKILL",
-    }
-    assert found.gone == "old"
+    assert detect_restarts({"old": ended, "new": beat("logs", -2, 0)}, NOW) == [Restart("logs", "old")]
+
+
+def steady(role: str, since: float, last: float) -> dict[str, object]:
+    return {**beat(role, -99, last), "steady_since": NOW + since}
 
 
 @pytest.mark.parametrize(
-    ("at", "born", "role", "told"),
+    ("beats", "expected"),
     [
-        (10.0, 0.0, "api", True),
-        (11.5, 0.0, "api", True),  # another process of it
-        (11.5, 10.0, "api", False),  # the very one that had taken the place of the first
-        (99.0, 0.0, "api", False),
-        (10.0, 0.0, "logs", False),
+        ([steady("logs", -99, -8), steady("api", -99, 0)], [("logs", -7.5, 0)]),
+        ([steady("logs", -99, -2), steady("api", -99, 0)], []),
+        ([steady("logs", -99, -8), steady("api", -99, -8)], []),  # the store takes no beats
+        ([steady("logs", -99, -8), steady("api", -1, 0)], []),  # it has only just begun to take them again
+        ([steady("logs", -99, -20), steady("api", -6, 0)], [("logs", -19.5, 0)]),  # since then, it had time
+        ([steady("logs", -99, -8), steady("logs", -99, 0)], []),  # the role has another worker
+        ([steady("logs", -99, 0), steady("api", -99, 600)], []),  # another host's clock is ahead
+        ([{**steady("logs", -8, -8), "ended": NOW - 8}, steady("api", -99, 0)], []),  # the supervisor reports it
     ],
 )
-def test_processes_of_one_role_that_restart_together_are_told_once(at, born, role, told):
-    before = {"at": 10.0, "kind": "restart", "text": "La API del monitor se reinició"}
-    assert is_reported(Restart(role, at, "gone", born), [before]) is told
+def test_a_role_is_silent_if_it_has_stopped_beating_while_another_beats(beats, expected):
+    silences = detect_silences(beats, NOW)
+    assert [(silence.process, silence.start - NOW, silence.end - NOW) for silence in silences] == expected
+    assert all(silence.is_open for silence in silences)
 
 
 @pytest.mark.parametrize(
@@ -86,6 +86,19 @@ def test_processes_of_one_role_that_restart_together_are_told_once(at, born, rol
             "The monitor's API restarted (one of its processes)",
         ),
         (make_event(1.0, "restart", role=""), "The broker restarted"),
+        (
+            make_event(1.0, "restart", process="logs-2", how="código 3", lasted=0.3),
+            "The process “logs-2” ended (code 3) and was back 1\u202fs later",
+        ),
+        (
+            make_event(1.0, "restart", process="db", how="señal SIGKILL", lasted=6.2, is_open=True),
+            "The service “db” ended (signal SIGKILL) and was not back 6\u202fs later",
+        ),
+        (
+            make_event(1.0, "fault", process="logs", lasted=4.0, is_open=True),
+            "The log manager stopped responding and was not back 4\u202fs later",
+        ),
+        (make_event(1.0, "fault", service="db", lasted=4.0), "The service “db” did not respond for 4\u202fs"),
         (make_event(1.0, "fault", lasted=1234.4), "The broker did not respond for 1,234\u202fs"),
         (
             make_event(1.0, "flip", before="available", after="unanswered"),
@@ -99,15 +112,6 @@ def test_what_happened_is_said_in_the_readers_language_though_it_was_noted_in_sp
     with use_language("en"):
         assert describe_event(event) == text
     assert describe_event(event) == event["text"]
-
-
-def test_five_kills_within_two_seconds_are_five_restarts():
-    events = []
-    for kill in range(5):
-        restart = Restart("logs", NOW + kill / 3, "gone", NOW + kill / 3, "señal SIGKILL")
-        for _ in range(2):  # the second time, its answer was lost
-            events += [] if is_reported(restart, events) else [restart.event]
-    assert len(events) == 5
 
 
 @pytest.mark.parametrize(
