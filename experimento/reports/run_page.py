@@ -45,6 +45,7 @@ from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.formatting import format_duration
+from observatorio.watch.outages import BROKER
 
 _CHARTS = "run_charts.html"
 _LANES = 12  # targets whose incidents are drawn; the list has all of them
@@ -416,18 +417,18 @@ def describe_load(summary: Summary) -> Text:
 def collect_axis_marks(summary: Summary) -> dict[str, Any]:
     """Return the annotations of the time axis, in seconds from its start.
 
-    `bad` and `good` are failure and recovery events, `spans` are outages of the service or a process, and `faults` are
-    injected faults.
+    `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
+    faults.
     """
     events = drop_covered_events(summary["events"]["list"])
     start = summary["timeline"]["start"]
     end = summary["run"]["ended"]
     outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
-    process_outages = [(event["at"], event["until"]) for event in events if "until" in event]
+    broker_outages = [(event["at"], event["until"]) for event in events if "until" in event and event["name"] == BROKER]
     returns = [event["until"] for event in events if "until" in event and not event["is_open"]]
     returns += [event["at"] for event in events if event["kind"] in _GOOD]
     spans = {
-        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *process_outages, *outages],
+        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *broker_outages, *outages],
         "faults": _pair_events(events, EventKind.INJECTED, EventKind.UNDONE, end),
     }
     return {

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from comun.i18n.figures import count
+from comun.i18n.figures import count, decimal
 from comun.i18n.language import N_, _
 from comun.messages import Role
 
@@ -54,7 +54,7 @@ class ProcessOutage:
         if self.end is None:
             return _("{who} se reinició{how}", who=who, how=how)
 
-        seconds = count(max(1, self.end - self.start))
+        seconds = _format_seconds(self.end - self.start)
         if self.kind is OutageKind.EXIT and self.is_open:
             return _("{who} terminó{how} y no había vuelto {seconds}\u202fs después", who=who, how=how, seconds=seconds)
         if self.kind is OutageKind.EXIT:
@@ -95,6 +95,10 @@ def _is_sign_of(sighting: ProcessOutage, known_exit: ProcessOutage) -> bool:
     is_near = known_exit.start - SIGHTING_ERROR <= sighting.start <= latest + SIGHTING_ERROR
     is_later_pause = sighting.kind is OutageKind.SILENCE and sighting.start > known_exit.last_seen
     return is_near and not is_later_pause
+
+
+def _format_seconds(seconds: float) -> str:
+    return count(seconds) if seconds >= 1 else decimal(max(seconds, 0.1), 1)
 
 
 def _name_process(process: str) -> str:

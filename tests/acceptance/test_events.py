@@ -66,7 +66,7 @@ def test_five_kills_of_a_worker_are_five_ends_and_five_starts_everywhere(
     assert found == dict.fromkeys(kinds, 5)
     page = (folder / "report.html").read_text()
     for text in (output, re.sub("<time[^>]*>|</time>", "", page)):
-        lines = re.findall(rf"{re.escape(killed)} y volvió \d+\ss después: ([\d:–,\s]+)", text)
+        lines = re.findall(rf"{re.escape(killed)} y volvió [\d,]+\ss después: ([\d:–,\s]+)", text)
         assert "".join(lines).count("–") == 5, text[-3_000:]
         assert "«callcenter» arrancó" not in text
     assert "lost==0: cumple" in output

@@ -23,7 +23,7 @@ from tests.support.waiting import wait_until
 
 __all__ = ("browser", "visit")  # fixtures
 RECEPTOR = "The call-center receptor"
-OUTAGE = re.compile(r"([\d:]+)–([\d:]+) (.*?(\d+)\ss.*)")  # start, end, sentence, and the seconds in that
+OUTAGE = re.compile(r"([\d:]+)–([\d:]+) (.*?([\d.]+)\ss.*)")  # start, end, sentence, and the seconds in that
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def expect_outages(panel: Page, report: Page, sentence: str, spans: list[tuple[f
         assert shown, row
         assert shown[1] in format_nearby_times(start)
         assert shown[2] in format_nearby_times(end)
-        assert int(shown[4]) == pytest.approx(end - start, abs=2.5)
+        assert float(shown[4]) == pytest.approx(end - start, abs=2.5)
         expect(report.locator("#events li", has_text=shown[3])).to_contain_text(f"{shown[1]}–{shown[2]}")
 
 

@@ -9,6 +9,7 @@ from playwright.sync_api import Page, expect
 
 from tests.acceptance.test_panel import Visit, browser, disclose, stub, visit
 from tests.support.panel_stub import PanelStub, make_check, make_current, make_target
+from tests.support.waiting import wait_until
 
 __all__ = ("browser", "stub", "visit")  # fixtures
 SMALL_CONTROLS = """[...document.querySelectorAll('a[href], button, input, select, summary')]
@@ -49,6 +50,11 @@ def mark_two_runs(page: Page) -> None:
         page.locator("#runs input").nth(place).check()
 
 
+def wait_for_dialogs(page: Page, ids: list[str] | None) -> None:
+    """Wait until the browser has gone back to the history entry of these dialogs, which may move the focus."""
+    wait_until(lambda: page.evaluate("history.state") == ids, 10)
+
+
 def add_checks(stub: PanelStub, number: int) -> dict[str, Any]:
     """Let checks arrive, and return the newest."""
     checks = [make_check(time.time() - age / 100, random.Random(age)) for age in range(number)]
@@ -76,7 +82,7 @@ def test_the_focus_returns_to_the_list_when_the_check_of_a_trail_has_left_it(
         page.go_back()
     else:
         page.keyboard.press(way_out)
-    page.wait_for_function("history.state === null")
+    wait_for_dialogs(page, None)
     expect(page.locator("#checks button").first).to_be_focused()
 
 
@@ -93,17 +99,17 @@ def test_the_focus_returns_through_nested_dialogs_to_the_list_that_a_target_has_
     stub.change()
     expect(page.locator("#targets [data-id='leaves']")).to_have_count(0)
     page.keyboard.press("Escape")
-    page.wait_for_function("history.state.length === 1")
+    wait_for_dialogs(page, ["target"])
     expect(page.locator("#target-checks :focus")).to_have_count(1)
     page.keyboard.press("Escape")
-    page.wait_for_function("history.state === null")
+    wait_for_dialogs(page, None)
     expect(page.locator("#targets button").first).to_be_focused()
 
 
 def test_a_dialog_that_a_link_opened_leaves_the_focus_on_the_content(stub: PanelStub, visit: Visit) -> None:
     page = visit.open(f"{stub.url}#target=default", wait_for="#target-body")
     page.keyboard.press("Escape")
-    page.wait_for_function("history.state === null")
+    wait_for_dialogs(page, None)
     expect(page.locator("#main")).to_be_focused()
 
 

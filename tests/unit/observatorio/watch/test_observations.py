@@ -88,7 +88,7 @@ def test_a_role_is_silent_if_it_has_stopped_beating_while_another_beats(beats, e
         (make_event(1.0, "restart", role=""), "The broker restarted"),
         (
             make_event(1.0, "restart", process="logs-2", how="código 3", lasted=0.3),
-            "The process “logs-2” ended (code 3) and was back 1\u202fs later",
+            "The process “logs-2” ended (code 3) and was back 0.3\u202fs later",
         ),
         (
             make_event(1.0, "restart", process="db", how="señal SIGKILL", lasted=6.2, is_open=True),
