@@ -49,6 +49,7 @@ def describe_event(event: Event) -> str:
 
 
 def make_outage_event(outage: ProcessOutage) -> Event:
+    """Return the event that stores an outage; `parse_outage` reads it back."""
     event = make_event(outage.start, outage.kind.value, process=outage.process, how=outage.how)
     if outage.end is not None:
         event["lasted"] = max(0.0, outage.end - outage.start)  # the clock may have been set back
