@@ -39,11 +39,13 @@ from experimento.reports import detection
 from experimento.reports.page import draw, format_timestamp
 from experimento.reports.plots import build_detection_plot
 from experimento.reports.provenance import MODELS
+from experimento.reports.run_events import drop_covered_events
 from experimento.runs.events import EventKind
 from experimento.runs.latency import END_TO_END, GET
 from experimento.runs.legacy_messages import MAX_MESSAGE_LENGTH
 from experimento.runs.run_folder import FINDINGS
 from experimento.stats.formatting import format_duration
+from observatorio.watch.outages import BROKER
 
 _CHARTS = "run_charts.html"
 _LANES = 12  # targets whose incidents are drawn; the list has all of them
@@ -55,6 +57,8 @@ _BAD = (
     EventKind.GIVEN_UP,
     EventKind.LOST,
     EventKind.NOTED,
+    EventKind.SILENT,
+    EventKind.DOWN,
 )  # event markers on the time axis
 _GOOD = (EventKind.READY, EventKind.BACK)
 
@@ -422,17 +426,20 @@ def collect_axis_marks(summary: Summary) -> dict[str, Any]:
     `bad` and `good` are failure and recovery events, `spans` are service and broker outages, and `faults` are injected
     faults.
     """
-    events = summary["events"]["list"]
+    events = drop_covered_events(summary["events"]["list"])
     start = summary["timeline"]["start"]
     end = summary["run"]["ended"]
     outages = [(outage["from"], outage["to"]) for outage in summary["events"]["stretches"]]
+    broker_outages = [(event["at"], event["until"]) for event in events if "until" in event and event["name"] == BROKER]
+    returns = [event["until"] for event in events if "until" in event and not event["is_open"]]
+    returns += [event["at"] for event in events if event["kind"] in _GOOD]
     spans = {
-        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *outages],
+        "spans": [*_pair_events(events, EventKind.LOST, EventKind.BACK, end), *broker_outages, *outages],
         "faults": _pair_events(events, EventKind.INJECTED, EventKind.UNDONE, end),
     }
     return {
         "bad": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _BAD],
-        "good": [(event["at"] - start) / 1e6 for event in events if event["kind"] in _GOOD],
+        "good": [(at - start) / 1e6 for at in returns],
         **{
             name: [[(first - start) / 1e6, (last - start) / 1e6] for first, last in periods]
             for name, periods in spans.items()
