@@ -26,13 +26,12 @@ from experimento.supervision import services
 from experimento.system.reading import read_system
 from test_monitor import command as load_script
 from tests.support import forks
-from tests.support.releases import FIXTURES, LAST, WITH_SAMPLES, assert_shows, drop_identical, read_documented
+from tests.support.releases import FIXTURES, LAST, assert_shows, read_documented
 from tests.support.targets_file import read_targets
 from tests.support.waiting import free_port, wait_until
 
 each_language = pytest.mark.parametrize("language", ["es", "en"])
-ALL_SAMPLES = [path for release in WITH_SAMPLES for path in sorted(FIXTURES.glob(f"{release}/samples/**/*.toml"))]
-SAMPLES = [path.relative_to(FIXTURES) for path in drop_identical(ALL_SAMPLES)]
+SAMPLES = [path.relative_to(FIXTURES) for path in sorted(FIXTURES.glob("*/samples/**/*.toml"))]
 EXAMPLE = "examples/store/experiment.toml"
 
 

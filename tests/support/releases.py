@@ -27,7 +27,7 @@ RELEASES = (
     "c8426f13",
 )
 FIRST, SECOND, *_, LAST = RELEASES
-WITH_SAMPLES = RELEASES[2:]  # those with `samples/`
+WITH_WORKER_SETTINGS = RELEASES[2:]  # those whose journals have them
 WITH_EVIDENCE = RELEASES[6:]  # those with `replay/`
 WITH_ALERTS = RELEASES[7:]  # those with `alerts/`
 WITH_RESPONSES = RELEASES[8:]  # those with a run of partly read responses, and one of counted responses

@@ -34,7 +34,7 @@ from observatorio.watch.alerts.watchdog import Watchdog
 from tests.support import forks, releases
 from tests.support.inboxes import Sender, serving_inboxes
 from tests.support.monitor import Monitor
-from tests.support.releases import FIRST, FIXTURES, RELEASES, SECOND, WITH_ALERTS, WITH_SAMPLES
+from tests.support.releases import FIRST, FIXTURES, RELEASES, SECOND, WITH_ALERTS, WITH_WORKER_SETTINGS
 from tests.support.targets_file import read_targets
 from tests.support.waiting import wait_until
 from tests.support.workers import APPS, workers
@@ -174,7 +174,7 @@ def test_the_journal_and_the_experiment_file_give_the_same_account(release, data
     }
 
 
-@pytest.mark.parametrize("release", WITH_SAMPLES)
+@pytest.mark.parametrize("release", WITH_WORKER_SETTINGS)
 def test_the_settings_of_a_worker_are_read(release):
     (worker,) = read_workers([FIXTURES / release / "celery-accounting"])
     assert worker.stopped > worker.started
