@@ -96,7 +96,7 @@ Object of type \w+ is not JSON serializable
 \(expected (?:at least )?\d+(?:, got \d+)?\)
 'utf-8' codec can't \w+
 line \d+ column \d+
-Command \\?'(?:[\[(]\\?')?[\w./+-]+(?=[ '\\])
+Command (?:\\?'(?:[\[(]\\?')?|[\[(]\\?')[\w./+-]+(?=[ '\\])
 (?:returned non-zero exit status|exitcode) -?\d{1,3}
 SystemExit\(-?\d{1,3}\)
 ForeignKeyViolation\w*

@@ -1,10 +1,10 @@
 """Compare everything that two sides recorded, and tell a change of the test from the change under test."""
 
 import json
-import os.path
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import takewhile
 from pathlib import PureWindowsPath
 from typing import Any, NamedTuple
 
@@ -203,7 +203,8 @@ def _is_redundant(change: _Change, changes: Sequence[_Change], runs: Sequence[Ru
 
 def _describe(change: _Change, split: int) -> Difference:
     """Return a change as two texts. The first `split` runs are those from before."""
-    shared = len(os.path.commonprefix(_list_known(change.texts)))  # noqa: RUF071 they are no paths
+    columns = zip(*_list_known(change.texts), strict=False)
+    shared = len(list(takewhile(lambda characters: len(set(characters)) == 1, columns)))
     is_late = shared > _LONGEST - _CONTEXT
 
     def shorten(text: str) -> str:

@@ -86,6 +86,12 @@ def test_the_gate_runs_the_quick_stages_and_its_list(script):
     assert "TESTS=tests/unit " in newest_python
 
 
+@pytest.mark.parametrize("failing", ["tools.make_newest_venv", ""])
+def test_the_gate_fails_if_the_newest_python_cannot_run(script, failing, tmp_path):
+    variables = {"FAILING": failing} if failing else {"PYENV_ROOT": "none", "PATH": f"{tmp_path}/bin:/usr/bin:/bin"}
+    assert script.run(**variables).returncode == 1
+
+
 def test_the_parts_have_each_other_stage_of_the_full_tier_once(script):
     whole = [check for check in script.list_checks("full") if not is_extended(check)]
     parts = [check for check in script.list_checks_of_parts() if not is_extended(check)]

@@ -6,6 +6,7 @@ forms, fill them with `Planter.plant`, run the product, and assert that `Planter
 
 import random
 import re
+import subprocess
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path
@@ -45,7 +46,7 @@ EXCEPTIONS = {
     "[].pop()": "IndexError: pop from empty list",
     'open(f"/none/{secret}")': "FileNotFoundError: [Errno 2] No such file or directory: '***'",
     'subprocess.run(["false", secret], check=True)': (
-        "CalledProcessError: Command '['false', '***']' returned non-zero exit status 1."
+        f"CalledProcessError: {subprocess.CalledProcessError(1, ['false', '***'])}"  # Python 3.15 drops two quotes
     ),
     'sqlite3.connect("").execute(f"SELECT [{secret}]")': "OperationalError: no such column: ***",
     'try:\n    pay(secret)\nexcept Exception as error:\n    raise OSError(f"not paid: {error!r}") from None': (
