@@ -13,7 +13,7 @@ from celery_proof.proof.model.severity import UNRATED, Damage, Occasion, Rating,
 from experimento.causes.catalogue import Diagnosis
 from experimento.causes.trials import Trial
 
-_NEGLIGIBLE = 0.01  # share of a timeout
+_NEGLIGIBLE = 0.01  # share of a timeout; runs this short are unlikely to keep a message waiting beyond it
 _KILLS = {Diagnosis.EARLY_ACK: (Trial.CHILD_KILL, Trial.WORKER_KILL), Diagnosis.KILLED_CHILD: (Trial.CHILD_KILL,)}
 _REDELIVERIES = (Diagnosis.RUN_BEYOND_TIMEOUT, Diagnosis.ETA_BEYOND_TIMEOUT)
 _FINISHED = (CrashOutcome.ONCE, CrashOutcome.RAN_TWICE, CrashOutcome.EFFECT_TWICE, CrashOutcome.HELD)

@@ -12,7 +12,7 @@ from experimento.journal.tasks import SECOND
 from experimento.journal.worker_records import Liveness, read_publishers, read_workers
 from experimento.journal.workers import Publication, Publisher, Worker
 
-PUBLISHER_SILENCE = 86_400.0  # after which a publisher that cannot be checked no longer counts
+PUBLISHER_SILENCE = 86_400.0  # seconds after which a publisher that cannot be checked is taken to have ended
 
 
 def select_running(
