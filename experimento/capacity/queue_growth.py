@@ -14,7 +14,7 @@ from experimento.runs.run_folder import Run
 from experimento.stats.intervals import Floats
 
 MOST_GROWTH = 0.05  # seconds of latency per second; a load of 105 % of the capacity has that growth
-_PERCENTILE = 10
+_PERCENTILE = 10  # a queue delays even the fastest requests, and a few slow ones do not move this
 _SHORTEST_PROBE = 500_000  # microseconds; a single burst of requests has no trend
 _LEAST_COVERAGE = 0.2  # share of the probe that a witness's usable times must span
 _LAST_MOMENTS = 0.05  # share of the probe whose work no newer work follows, and so may wait for a reading

@@ -43,7 +43,7 @@ _PLAN_KEYS = (  # plan keys copied to the summary
 )
 _LIMIT_CODES = (None, 403, 429, 503)  # how a limit of connections answers, if at all
 _FEW_FAILURES = 0.1  # share of the failures; such a limit spares the connections that it has admitted
-_SLOW_HANDSHAKE = 20_000  # microseconds
+_SLOW_HANDSHAKE = 20_000  # microseconds; latencies leave a usual handshake out, so one this slow gets a warning
 _FEW_CONNECTIONS = 10  # a random balancer leaves one of three replicas without any of so many in 2 % of the loads
 
 

@@ -1,4 +1,4 @@
-"""How often a capacity search is wrong: fewer repetitions of the simulation in docs/statistics.md."""
+"""How often a capacity search is wrong: fewer repetitions of the simulation in benchmarks/README.md."""
 
 import numpy as np
 import pytest

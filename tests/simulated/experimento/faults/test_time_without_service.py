@@ -50,7 +50,7 @@ def judge(run, text=REQUIRED):
 
 
 def count_verdicts(service, rate, runs):
-    """Return the verdicts on `time_without_service<2s` of this many runs. docs/statistics.md quotes them."""
+    """Return the verdicts on `time_without_service<2s` of this many runs. benchmarks/README.md quotes them."""
     requirement = parse_requirement(REQUIRED)
     loads = (simulate_load(service, seed=seed, rate=rate) for seed in range(runs))
     return Counter(judge_time_without_service(requirement, run, measure_run(run))["verdict"] for run in loads)

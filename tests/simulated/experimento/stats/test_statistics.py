@@ -1,6 +1,6 @@
 """How often the verdicts are wrong: the simulations of benchmarks/simulate_*.py, fewer of them.
 
-The full ones, and what the figures mean, are in docs/statistics.md. Each limit here is the promised one, five per
+The full ones, and what the figures mean, are in benchmarks/README.md. Each limit here is the promised one, five per
 cent for a wrong MET, and the samples are large enough for a true rate above twice that to be noticed.
 """
 
