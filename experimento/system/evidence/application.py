@@ -53,7 +53,7 @@ from experimento.system.reading import System
 _SAMPLES = 20  # examples kept per kind of finding
 _MAX_REASONS = 5  # most frequent causes of unknown requests to report
 _POLL_INTERVAL = 0.5  # seconds between `known_as` queries for unmapped ids
-_WAIT_AFTER_INTERRUPT = 3.0  # seconds
+_WAIT_AFTER_INTERRUPT = 3.0  # seconds for the witnesses after Ctrl-C; what is still missing then is unknown
 _FINDINGS = {Outcome.LOST: "lost", Outcome.EFFECT_TWICE: "duplicated"}
 
 
