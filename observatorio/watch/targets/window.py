@@ -56,6 +56,6 @@ class Window(NamedTuple):
 def compute_window_size(failures: int) -> int:
     """Return the answers in the window: 20 for the default of 3 consecutive `failures`, and more in proportion.
 
-    Chance alone then adds few incidents (docs/alerts.md, "A target that fails now and then").
+    Chance alone then adds few incidents (benchmarks/README.md, "A target that fails now and then").
     """
     return ceil(20 * failures / 3)
