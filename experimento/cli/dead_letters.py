@@ -6,7 +6,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
-import rich.table
 
 from comun.config.settings import Settings
 from comun.i18n.figures import count
@@ -18,8 +17,8 @@ from experimento.cli import localized
 from experimento.cli.options.output import json_or_text
 from experimento.cli.questions import ask_yes_or_no
 from experimento.exits import Exit
-from experimento.output.document import Styled, Table, Text
-from experimento.output.terminal import echo, make_screen, to_rich_table
+from experimento.output.document import Document, Heading, Styled, Table, Text
+from experimento.output.terminal import echo, print_document
 from experimento.runs.legacy_messages import translate_stored_reason
 
 if TYPE_CHECKING:
@@ -89,7 +88,7 @@ def command(replaying: bool, dropping: bool, yes: bool, as_json: bool) -> Exit:
     elif dropping:
         _drop(letters, dead_letters, yes, unreadable.total())
     else:
-        make_screen().print(_build_table(letters, own_queues))
+        print_document(_build_listing(letters, own_queues))
     return Exit.MET
 
 
@@ -158,16 +157,16 @@ def _format_time(letter: Letter) -> str:
     return f"{datetime.fromtimestamp(letter['at']).astimezone():%Y-%m-%d %H:%M:%S}"
 
 
-def _build_table(letters: list[Letter], own_queues: set[str]) -> rich.table.Table:
+def _build_listing(letters: list[Letter], own_queues: set[str]) -> Document:
     titles = (_("Hora"), _("Motivo"), _("Cola"), _("Tarea"), _("Bytes"))
     table = Table(titles, [_build_row(letter, own_queues) for letter in letters], "<<<<>")
-    return to_rich_table(table, title=_("Mensajes inválidos: {n}", n=count(len(letters))))
+    return [Heading(_("Mensajes inválidos: {n}", n=count(len(letters)))), table]
 
 
 def _build_row(letter: Letter, own_queues: set[str]) -> list[Text]:
     reason: list[Text] = [_build_cell(translate_stored_reason(str(letter["reason"])))]
     if note := _find_obstacle(letter, own_queues):
-        reason += ["\n", Styled(_("No se puede reenviar: {note}", note=note), colour="yellow")]
+        reason += [" · ", Styled(_("No se puede reenviar: {note}", note=note), colour="yellow")]
     return [_format_time(letter), reason, *map(_build_cell, (letter["queue"], letter["task"])), count(letter["bytes"])]
 
 

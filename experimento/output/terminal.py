@@ -227,7 +227,8 @@ def _render_table(table: Table, paint: Paint, width: int) -> list[str]:
     columns = list(zip(*rows, strict=True))
     widths = [max(map(_measure, column)) for column in columns]
     longest_words = [
-        max((_measure(word) for cell in column for _gap, word in _WORD.findall(cell)), default=0) for column in columns
+        max((_measure(word) for cell in set(column) for _gap, word in _WORD.findall(cell)), default=0)
+        for column in columns
     ]
     while width < WIDE and sum(widths) + len(_GAP) * (len(widths) - 1) > width:
         if not (shrinkable := [index for index, least in enumerate(longest_words) if widths[index] > least]):
@@ -263,6 +264,8 @@ def _join_cells(cells: Sequence[str], widths: Sequence[int], alignments: str, ga
 
 def _fill(text: str, width: int, indent: str = "") -> list[str]:
     """Fill lines of `width` columns with the words of the text. A colour is closed and reopened at each break."""
+    if _measure(text) <= width:
+        return [text.rstrip(" ")]
     lines = [""]
     for gap, word in _WORD.findall(text):
         if lines[-1] and _measure(lines[-1] + gap + word) > width:
@@ -276,4 +279,4 @@ def _fill(text: str, width: int, indent: str = "") -> list[str]:
 
 def _measure(text: str) -> int:
     """Return the number of columns that the text takes, without its colour codes."""
-    return cell_len(click.unstyle(text))
+    return cell_len(click.unstyle(text) if "\x1b" in text else text)

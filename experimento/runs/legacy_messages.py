@@ -66,7 +66,8 @@ def translate_stored(sentence: str, quoted: tuple[str, ...] = ()) -> str:
 
 @lru_cache(maxsize=_CACHE_SIZE)
 def _translate(sentence: str, language: str, quoted: tuple[str, ...], depth: int) -> str:
-    matches = [(text, values) for text in _load_templates() if (values := text.values(sentence)) is not None]
+    candidates = _list_candidates(sentence[:2], sentence[-1:])
+    matches = [(text, values) for text in candidates if (values := text.values(sentence)) is not None]
     if not matches or not depth:
         return sentence
     text, values = max(matches, key=lambda match: (len(match[0].own), match[0].language == language))
@@ -90,6 +91,12 @@ def _convert_number(value: str, source_language: str) -> str | None:
     whole, decimals, unit = figure.groups(default="")
     digits = "".join(filter(str.isdigit, whole))
     return decimal(float(f"{digits}.{decimals or 0}"), len(decimals)) + (percent(0)[1:] if unit.endswith("%") else unit)
+
+
+@lru_cache(maxsize=_CACHE_SIZE)
+def _list_candidates(start: str, end: str) -> list[_Template]:
+    """Return the few templates, of thousands, that could match a sentence with this start and this last character."""
+    return [text for text in _load_templates() if start.startswith(text.parts[0][:2]) and text.parts[-1][-1:] in end]
 
 
 @cache
