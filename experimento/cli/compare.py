@@ -5,7 +5,7 @@ from typing import Any
 
 import click
 
-from comun.i18n.language import LANGUAGES, N_, use_language
+from comun.i18n.language import LANGUAGES, N_, _, use_language
 from experimento.cli import localized
 from experimento.cli.options.output import file_option, format_option
 from experimento.cli.options.quantities import Choice
@@ -34,7 +34,11 @@ class _TwoSidedCommand(localized.Command):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if "--" in args:
-            ctx.meta[_AFTER] = len(args) - args.index("--") - 1
+            later_runs = args[args.index("--") + 1 :]
+            for argument in later_runs:
+                if argument.startswith("--") and not Path(argument).exists():
+                    raise click.UsageError(_("Ponga {option} antes de «--».", option=argument), ctx)
+            ctx.meta[_AFTER] = len(later_runs)
         return super().parse_args(ctx, args)
 
 
@@ -63,7 +67,8 @@ class _TwoSidedCommand(localized.Command):
       python -m experimento compare runs/
       python -m experimento compare antes/ despues/ --format markdown --out cambio.md
 
-    Termina con 0 si nada empeora y con 1 si algo empeora (tres o más por lado, o una carpeta).
+    Termina con 0 si nada empeora y con 1 si algo empeora (tres o más por lado, o una carpeta). La proporción de
+    «Disponible» en las respuestas del receptor no cuenta: es lo que la suite mide, y no cómo funciona.
 
     Termina con 2 si dos ejecuciones sueltas difieren en la disponibilidad del servicio o en algún tiempo. También si no
     se pueden comparar la disponibilidad del servicio, el p50 o el p99: hay muy pocas peticiones independientes, o el

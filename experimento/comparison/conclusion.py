@@ -29,17 +29,22 @@ def state_conclusion(figures: Sequence[Figure], plan: RunPlan | None = None) -> 
         return [_("Nada que comparar: las dos ejecuciones no tienen ninguna cifra en común")]
     undecided = find_undecided(figures)
     proved = join("; ", _iter_proved_changes(figures))
-    sentences = [proved] if proved else []
+    doubts: list[Text] = []
     if undecided:
-        sentences.append(
-            interpolate(_("No se puede decir, por falta de datos: {figures}"), figures=_name_all(undecided))
-        )
-    sentences = sentences or [_("Ningún cambio demostrado")]
-    unproved = [figure for figure in list_main_figures(figures) if not figure.change.is_real]
-    if largest := _pick_largest_changes(unproved):
+        doubts.append(interpolate(_("No se puede decir, por falta de datos: {figures}"), figures=_name_all(undecided)))
+    main_figures = list_main_figures(figures)
+    if largest := _pick_largest_changes([figure for figure in main_figures if not figure.change.is_real]):
         template = _("El mayor cambio observado sin demostrar: {changes}")
-        sentences.append(interpolate(template, changes=join("; ", map(_describe_change, largest))))
-    return sentences if proved else [*sentences, *_iter_advice(undecided, plan or {})]
+        doubts.append(interpolate(template, changes=join("; ", map(_describe_change, largest))))
+
+    has_answer = has_worsened(figures) or any(figure.change.is_real for figure in main_figures)
+    if undecided and not has_answer:  # a hop that gained 1 ms must not hide an undecided p99 that rose by 7 s
+        return [*doubts, *([proved] if proved else []), *_iter_advice(undecided, plan or {})]
+    return [proved or _("Ningún cambio demostrado"), *doubts]
+
+
+def has_worsened(figures: Sequence[Figure]) -> bool:
+    return any(figure.change is Change.WORSE for figure in figures)
 
 
 def _iter_proved_changes(figures: Sequence[Figure]) -> Iterator[Text]:
@@ -73,7 +78,8 @@ def _pick_largest_changes(figures: Sequence[Figure]) -> list[Figure]:
     moved = [figure for figure in figures if figure.before != figure.after]
     shares = [figure for figure in moved if figure.rank is None]
     times = [figure for figure in moved if figure.rank]
-    return [max(kind, key=lambda figure: abs(figure.after - figure.before)) for kind in (shares, times) if kind]
+    largest = [max(kind, key=lambda figure: abs(figure.after - figure.before)) for kind in (shares, times) if kind]
+    return sorted(largest, key=lambda figure: figure.subject == "reported")  # the receptor's draw matters least
 
 
 def _describe_change(figure: Figure) -> Text:

@@ -12,7 +12,7 @@ from comun.i18n.figures import count
 from comun.i18n.language import N_, _
 from experimento.comparison.caveats import SIDE_TITLES, describe_test_changes, iter_alarms, iter_limits, list_warnings
 from experimento.comparison.comparability import is_suite_tested
-from experimento.comparison.conclusion import state_conclusion
+from experimento.comparison.conclusion import has_worsened, state_conclusion
 from experimento.comparison.differences import Difference
 from experimento.comparison.gains import list_detections, list_gains
 from experimento.comparison.judged import JudgedRun, JudgedSides, Side, pick_worst_run
@@ -96,11 +96,16 @@ def summarize_page(tests: Sequence[JudgedSides]) -> list[str]:
 
 
 def choose_tone(tests: Sequence[JudgedSides], omission: str = "", *, is_test_declared: bool = False) -> Tone:
-    """Return the colour of the page. It is green only if the runs after the change pass, and nothing is in doubt."""
+    """Return the colour of the page. Green means that the later runs pass, and nothing is worse or in doubt."""
     tone = EXIT_TONES[pick_worst_run([run for test in tests for run in test.after]).exit]
     has_other_test = any(test.differences.of_test for test in tests) and not is_test_declared
     has_alarms = bool(omission) or any(any(iter_alarms(test)) for test in tests)
-    return Tone.UNSURE if tone is Tone.GOOD and (has_other_test or has_alarms) else tone
+    has_reservations = has_other_test or has_alarms or any(map(_has_worse_figure, tests))
+    return Tone.UNSURE if tone is Tone.GOOD and has_reservations else tone
+
+
+def _has_worse_figure(test: JudgedSides) -> bool:
+    return test.has_comparable_wholes and has_worsened(test.figures)
 
 
 def _build_answer(tests: Sequence[JudgedSides], omission: str, title: str, *, is_test_declared: bool) -> Answer:
@@ -126,10 +131,11 @@ def _build_statement(test: JudgedSides) -> Document:
     for credit, gains in groupby(list_gains(test), key=state_credit):
         figures = " ".join(state_figure(test, gain) for gain in gains)
         results.append([Styled(quote(figures), bold=True), " ", credit])
+    whole_load = _state_whole_load(test)
     return [
         build_procedure(test.sides, test.fault_name, test.fault_title),
         Paragraph(results or [Styled(_explain_unmeasured(test), bold=True)]),
-        Paragraph(_state_whole_load(test)),
+        Paragraph(whole_load, Emphasis.ALARM) if _has_worse_figure(test) else Paragraph(whole_load),
     ]
 
 

@@ -209,7 +209,8 @@ def state_whole_share(test: JudgedSides) -> str:
     else:
         sentence = N_("En estas ejecuciones, las peticiones servidas fueron {before} antes y {after} después.")
     before, after = (
-        format_share(sum(map(test.count_good, side)), count_requests(side), is_served=True) for side in test.sides
+        format_share(sum(map(test.count_good, side)), count_requests(side), is_served=not test.has_answers)
+        for side in test.sides
     )
     return _(sentence, before=before, after=after)
 

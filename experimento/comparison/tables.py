@@ -149,6 +149,11 @@ def _format_surplus(judged: JudgedRun) -> str:
     return count(plan.get("surplus_checks", 0)) if was_counted else "—"
 
 
+def _join_facts(by_run: Sequence[str]) -> str:
+    """Return the value that all runs of a side share, or else that of each run, in the order of their names."""
+    return by_run[0] if len(set(by_run)) == 1 else " | ".join(by_run)
+
+
 def build_conditions_section(test: JudgedSides) -> Section:
     """Return the section of how the runs were made: first what differs, and then what they share."""
     facts_by_side = [[_collect_facts(judged) for judged in side] for side in test.sides]
@@ -156,7 +161,7 @@ def build_conditions_section(test: JudgedSides) -> Section:
     rows: list[Row] = []
     shared: list[tuple[Text, Text]] = []
     for title in titles:
-        before, after = (" | ".join(dict.fromkeys(facts.get(title, "—") for facts in side)) for side in facts_by_side)
+        before, after = (_join_facts([facts.get(title, "—") for facts in side]) for side in facts_by_side)
         if before == after:
             shared.append((title, quote(before)))
         else:

@@ -240,6 +240,19 @@ def test_an_unwritable_summary_raises_report_unwritable(folder: Path) -> None:
         report(folder)
 
 
+@pytest.mark.parametrize(("slowness", "state"), [(1.6, "inconclusive"), (0.6, "met")])
+def test_the_page_of_runs_that_all_pass_is_not_green_if_they_got_slower(tmp_path, slowness, state):
+    for side, factor in (("before", 1.0), ("after", slowness)):
+        for number in range(3):
+            run = make_run(600, seed=number + 7, slowness=factor * (1 + number / 100))
+            write_run(run, tmp_path / side / str(number))
+
+    page = compare(tmp_path / "before", tmp_path / "after", "--format", "html").output
+
+    assert "Antes: cumple. Después: cumple." in page
+    assert f'class="verdict" data-state="{state}"' in page
+
+
 def test_compare_accepts_two_groups_of_runs_or_two_folders(tmp_path: Path) -> None:
     for side, slowness in (("antes", 1.0), ("despues", 1.6)):
         for number in range(3):
@@ -248,6 +261,8 @@ def test_compare_accepts_two_groups_of_runs_or_two_folders(tmp_path: Path) -> No
     before, after = (sorted((tmp_path / side).iterdir()) for side in ("antes", "despues"))
     assert compare(*before, "--", *after).return_value is Exit.NOT_MET
     assert compare(*after, "--", *before).return_value is Exit.MET  # better is no failure
+    with pytest.raises(click.UsageError, match="Ponga --anyway antes de"):
+        compare(*before, "--", *after, "--anyway")
     found = compare(tmp_path / "antes", tmp_path / "despues")
     assert found.return_value is Exit.NOT_MET
     assert "Empeora: " in found.output

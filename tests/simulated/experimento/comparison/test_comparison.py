@@ -130,6 +130,18 @@ def test_a_pause_that_only_the_p99_shows_is_not_denied():
     assert re.search(r"sin demostrar: De extremo a extremo, p99 \(sube de \S+\sms a 8,01\ss\)", conclusion)
 
 
+def test_a_slightly_faster_hop_does_not_hide_a_pause_or_the_advice():
+    calm = measure_run(make_run(400))
+    pause = 8e6 * (np.arange(400) // 20 == 10)
+    changed = {"end_to_end": calm.stages["end_to_end"] + pause, "relayed": calm.stages["relayed"] / 2}
+
+    figures = compare_two_runs(calm, replace(calm, stages=calm.stages | changed))
+    conclusion = render_text("a", "b", figures).splitlines()[-1]
+
+    assert conclusion.startswith("No se puede decir, por falta de datos: ")
+    assert conclusion.index("p99 (sube de") < conclusion.index("B es más rápido") < conclusion.index("Hacen falta")
+
+
 def test_of_one_long_outage_it_says_that_the_service_cannot_be_told() -> None:
     """400 requests that fail in a row are one event: the sample is worth too little to claim a change, or none."""
     figures = compared(make_run(1000, seed=1), make_run(1000, seed=2, fails=lambda number: 300 <= number < 700))
