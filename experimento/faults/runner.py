@@ -7,6 +7,8 @@ import subprocess
 import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import lru_cache
+from pathlib import Path
 from typing import NamedTuple
 
 from comun import files
@@ -29,7 +31,8 @@ from experimento.output.progress import ProgressBar, make_console
 from experimento.output.terminal import echo
 from experimento.processes.waiting import wait_until
 from experimento.runs import detection, records
-from experimento.runs.fault_record import build_fault_record
+from experimento.runs.detection import Observations
+from experimento.runs.fault_record import FaultRecord, build_fault_record
 from experimento.runs.models import FaultDefinition
 from experimento.runs.settling import read_progress
 from experimento.runs.validation import make_adapter
@@ -153,9 +156,9 @@ def _read_stage(plan: ExperimentPlan, *, is_live: bool) -> _Stage | None:
     if ended := records.read_plan(folder).get("ended"):
         settling = read_progress(folder) if Clock().now() - ended > _BRIEF_WAIT else None
         return _Stage(_("Entrega"), *settling) if settling else None
-    if not (plan.repeat and (observations := detection.read_observations(folder))):
+    if not (plan.repeat and (stored := _read_observations(folder, files.read_signature(folder / detection.DETECTION)))):
         return None
-    record = build_fault_record(observations)
+    observations, record = stored
     finished = observations["repetitions"]
     if record.log:
         text = _("fallos: {faults} · alarmas: {alarms}", faults=count(len(finished)), alarms=count(record.log.alarms))
@@ -167,3 +170,10 @@ def _read_stage(plan: ExperimentPlan, *, is_live: bool) -> _Stage | None:
     if observations["stopped"] is None and remaining > 0:
         text += " · " + _("tiempo restante: {time}", time=spoken(remaining / 1e6))
     return _Stage(_("Repeticiones"), len(finished), plan.repeat.times, text)
+
+
+@lru_cache(maxsize=1)
+def _read_observations(folder: Path, _signature: files.FileSignature | None) -> tuple[Observations, FaultRecord] | None:
+    """Read the file once for each version of it. With thousands of faults, that takes longer than a poll."""
+    observations = detection.read_observations(folder)
+    return (observations, build_fault_record(observations)) if observations else None

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import cached_property
 from pathlib import Path
 from typing import cast
 
@@ -32,7 +33,7 @@ from experimento.system.evidence.application import ApplicationEvidence
 HOUR = 3_600_000_000  # microseconds
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class FaultRun:
     """A fault that was run, with either its result or its errors."""
 
@@ -48,7 +49,7 @@ class FaultRun:
         """The summary of its load; empty if the experiment failed."""
         return cast("Summary", self.result.summary if self.result else {})
 
-    @property
+    @cached_property  # it parses every repetition, of up to 10,000
     def detection(self) -> Detection | None:
         """The figures of its monitor; None unless it was repeated."""
         return read_detection(self.summary)
