@@ -25,7 +25,7 @@ from typing import Literal
 from celery_accounting.identity import request, request_id
 
 __all__ = ["install", "request", "request_id"]
-__version__ = "1.9.6"  # as in pyproject.toml
+__version__ = "1.9.7"  # as in pyproject.toml
 
 
 def install(

@@ -12,7 +12,7 @@ configMapGenerator:
 images:
   - name: suite # the image of this repository's Dockerfile
     newName: experimento-de-disponibilidad
-    newTag: "1.12.0"
+    newTag: "1.13.0"
 # Settings shared by all roles.
 patches:
   - target: {labelSelector: app.kubernetes.io/component=part}

@@ -61,7 +61,7 @@ def describe_api() -> Json:
         "openapi": "3.1.0",
         "info": {
             "title": _("Monitor del experimento de disponibilidad"),
-            "version": "1.12.0",
+            "version": "1.13.0",
             "description": _(INTRODUCTION),
         },
         "servers": [{"url": "/"}],
