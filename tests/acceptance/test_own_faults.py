@@ -206,12 +206,11 @@ def test_an_injected_fault_needs_no_put(terminal: Terminal) -> None:
     ("old", "new", "options", "words"),
     [
         ("", "", ("--require", "recovery_detection_p95<5s"), "cuándo termina"),
-        ("", "", ("--require", "masked>=99%"), "cuándo termina"),
+        ("", "", ("--require", "masked>=99%"), "[put]"),
         ("", "", ("--require", "time_without_service<2s"), "cuándo termina"),
         ("", "", ("--repeat", "5"), "--duration"),
         ("", "", ("--rate", "5/s"), "[put]"),
         ("misses<20%", "service>=99%", (), "[put]"),
-        ('duration = "3s"', "", (), "--duration"),
         ("line =", "inject = 'true'\nline =", (), "«inject»"),
         ("line =", "# line =", (), "«line»"),
         ("line =", "command = 'cat x'\nline =", (), "log, command, sql"),
@@ -225,6 +224,17 @@ def test_what_cannot_be_judged_is_refused(terminal: Terminal, old: str, new: str
 
     assert done.returncode == Exit.USAGE
     assert words in done.stdout
+
+
+def test_without_a_duration_the_logs_are_read_for_a_minute(terminal: Terminal, voter: Voter) -> None:
+    (terminal.folder / "experiment.toml").write_text(VOTING.replace('duration = "3s"', ""), encoding="utf-8")
+
+    done = run_faults(terminal)
+
+    assert done.returncode == Exit.MET, done.stdout
+    (path,) = terminal.runs.glob("*/wrong-answer/latest/run.json")
+    plan = json.loads(path.read_text(encoding="utf-8"))
+    assert plan["ended"] - plan["started"] >= 60_000_000
 
 
 def test_other_commands_still_need_a_put(terminal: Terminal) -> None:

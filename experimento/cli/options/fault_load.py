@@ -152,11 +152,11 @@ def _plan_detection(
     """Return how the monitor is watched; None for a single injection. Raises UsageError for what cannot be judged."""
     own_faults = [fault for fault in faults if fault.is_own]
     for requirement in required:
-        if system and not system.has_load and requirement.needs_requests:
-            raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
-        for fault in own_faults:
+        for fault in own_faults:  # first, or the user would add a [put] in vain
             if system and (why := explain_unjudgeable(requirement, system.tables, fault.name)):
                 raise click.UsageError(why)
+        if system and not system.has_load and requirement.needs_requests:
+            raise click.UsageError(_(NEEDS_REQUESTS, requirement=requirement.text))
     if not (system and own_faults and system.tables.monitor):
         return plan_repeat(ctx, required, system)
     has_injections = any(not fault.is_own and fault.name != NOTHING for fault in faults)
