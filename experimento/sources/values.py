@@ -36,12 +36,12 @@ def read_yes_or_no(text: str) -> int | None:
 def read_times(texts: Collection[str], unit: str, decimal_mark: str = "") -> LoggedTimes:
     """Read the distinct texts of one source. They are in `unit`, unless they have their own, as `1.2s` does.
 
-    `1,250` is 1.25 or 1250. `decimal_mark` decides, and so do the other texts if they have only one, as in `12,5`.
+    `1,250` is 1.25 or 1250, and so is `1.250`. `decimal_mark` decides, and so do the other texts if they have only one
+    decimal mark, as in `12,5` or `0.250`.
     """
     times = LoggedTimes({}, set())
     undecided: dict[str, str] = {}  # the mark of each text like `1,250`
     marks = set[str]()  # that are certainly decimal ones
-    has_whole_numbers = False
     for text in texts:
         number, own_unit = _split_unit(text)
         times.microseconds[text] = microseconds = _read_time(number, own_unit or unit)
@@ -49,15 +49,11 @@ def read_times(texts: Collection[str], unit: str, decimal_mark: str = "") -> Log
             continue
         if grouped := _MAY_BE_GROUPED(number):
             undecided[text] = grouped[1]
-        elif number.isdigit():
-            has_whole_numbers = True
         elif mark := _find_decimal_mark(number):
             marks.add(mark)
 
     if decimal_mark:
         marks = {decimal_mark}
-    elif not (marks or has_whole_numbers or "," in undecided.values()):
-        marks = {"."}  # `%.3f` writes `1.250`, and never `950` as a format with thousands would
     for text, mark in undecided.items():
         if len(marks) != 1:
             times.ambiguous.add(text)

@@ -27,7 +27,7 @@ FILE = ("--experiment", "experiment.toml")
 
 
 def describe_measure(source: str = "log") -> str:
-    return f"[[measure]]\nname = 'fallback'\nunit = 'ms'\n{SOURCES[source]}\n"
+    return f"[[measure]]\nname = 'fallback'\nunit = 'ms'\ndecimal = '.'\n{SOURCES[source]}\n"
 
 
 class Gateway(ThreadingHTTPServer):
@@ -159,6 +159,17 @@ def test_what_cannot_be_read_is_refused_before_any_request(gateway, text, option
 
     assert (done.returncode, gateway.times) == (Exit.USAGE, []), done.stdout
     assert message in " ".join(done.stdout.split())
+
+
+@pytest.mark.parametrize(("mark", "verdict"), [("", Exit.INCONCLUSIVE), ("decimal = ','", Exit.NOT_MET)])
+def test_values_that_may_all_be_thousands_are_not_met_by_a_guess(gateway, mark, verdict):
+    """The gateway logs `12.125`, which is 12 s to a program that formats numbers in Spanish."""
+    terminal = gateway.describe(PUT + REQUIRE + describe_measure().replace("decimal = '.'", mark))
+
+    done = terminal.experimento("load", *FILE)
+
+    assert done.returncode == verdict, done.stdout
+    assert ('decimal = "."' in done.stdout) == (not mark)
 
 
 @pytest.mark.page("tutorial-student", sections=["It records a value"], ports=[8000])
