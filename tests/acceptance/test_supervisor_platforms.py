@@ -49,6 +49,7 @@ for module, names in (
 ):
     for name in names.split():
         vars(module).pop(name, None)
+os.process_cpu_count = os.cpu_count  # as `os` defines it where there is no `sched_getaffinity`
 runpy.run_module("experimento", run_name="__main__", alter_sys=True)
 """
 
