@@ -16,7 +16,7 @@ from comun.errors import SuiteError
 from experimento.faults.observers import sign_watch
 from experimento.faults.plan import Span
 from experimento.faults.target import ApplicationTarget
-from experimento.processes.machine import list_listeners
+from experimento.processes.machine import list_listeners, list_ports
 from experimento.system.reading import read_system
 from tests.support.raw_server import answering, response
 from tests.support.waiting import free_port, wait_until
@@ -25,11 +25,14 @@ SERVER = """
 import os, signal, socket, sys, time
 if port := int(sys.argv[1]):
     server = socket.create_server(("127.0.0.1", port))
-    signal.signal(signal.SIGUSR1, lambda *_: server.close())
+signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGUSR1})  # a handler can miss one that comes as a sleep begins
 children = int(sys.argv[2])
 if children and all(os.fork() for _ in range(children)):
     time.sleep(600)
 os.write(1, b"%d\\n" % os.getpid())  # in one piece, since the children share the pipe
+signal.alarm(600)
+signal.sigwait({signal.SIGUSR1})
+server.close()
 time.sleep(600)
 """
 PROCESS = "[[process]]\nname = 'app'\npid_file = 'app.pid'\n"
@@ -108,7 +111,7 @@ def suspend(process):
 
 def close_port(process):
     process.send_signal(signal.SIGUSR1)
-    wait_until(lambda: process.port not in list_listeners(), 5)
+    wait_until(lambda: not list_ports([psutil.Process(process.pid)]), 5)
 
 
 class Drain:
