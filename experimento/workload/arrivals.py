@@ -1,10 +1,9 @@
 """Arrival schedules for the open load model: constant rate or Poisson process, with steps and ramps."""
 
 import random
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import StrEnum
 from functools import partial
-from itertools import count
 from math import sqrt
 from typing import NamedTuple
 
@@ -71,26 +70,24 @@ def _parse_rates(text: str) -> tuple[float, float]:
     return quantities.rate_range(text) if ".." in text else (quantities.rate(text), quantities.rate(text))
 
 
+def count_arrivals(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.Random) -> int:
+    """Return how many starts `iter_offsets` yields. An hour at 1,000/s has too many to work out just for that."""
+    numbers = _make_unit_arrivals(arrivals, parts, rng)
+    return len(numbers) if isinstance(numbers, range) else sum(1 for _number in numbers)
+
+
 def iter_offsets(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.Random) -> Iterator[int]:
     """Yield each request's scheduled start, in increasing microseconds from the start of the load.
 
     The expected number of requests is the integral of the rate. Constant arrivals yield exactly that number, rounded;
     for Poisson arrivals it is the mean.
     """
-    # Generate arrivals at unit rate (0, 1, 2, … or exponential gaps), then map them to times by inverting the
-    # cumulative rate.
-    total = sum(part.requests for part in parts)
-    if arrivals is Arrivals.CONSTANT:
-        unit_arrivals: Iterator[float] = iter(range(round(total)))
-    else:
-        unit_arrivals = _iter_poisson_arrivals(rng)
+    # Map the arrivals at unit rate to times by inverting the cumulative rate.
     before = 0.0  # requests of the finished segments
     started = 0.0  # their microseconds
     remaining = iter(parts)
     part = next(remaining)
-    for number in unit_arrivals:
-        if number >= total:
-            return
+    for number in _make_unit_arrivals(arrivals, parts, rng):
         while number - before >= part.requests and (following := next(remaining, None)) is not None:
             before += part.requests
             started += part.seconds * 1e6
@@ -98,10 +95,15 @@ def iter_offsets(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.R
         yield round(started + _solve_arrival_time(part, number - before))
 
 
-def _iter_poisson_arrivals(rng: random.Random) -> Iterator[float]:
+def _make_unit_arrivals(arrivals: Arrivals, parts: Sequence[LoadSegment], rng: random.Random) -> Iterable[float]:
+    """Return the arrivals of a load at unit rate: 0, 1, 2, … or with exponential gaps."""
+    total = sum(part.requests for part in parts)
+    return range(round(total)) if arrivals is Arrivals.CONSTANT else _iter_poisson_arrivals(total, rng)
+
+
+def _iter_poisson_arrivals(total: float, rng: random.Random) -> Iterator[float]:
     at = 0.0
-    for _n in count():
-        at += rng.expovariate(1)
+    while (at := at + rng.expovariate(1)) < total:
         yield at
 
 

@@ -19,7 +19,7 @@ from comun.i18n.language import _
 from experimento.output.echo_masking import mask_echoes
 from experimento.runs.records import ConnectionMode, Record
 from experimento.system.reading import System
-from experimento.workload.arrivals import Arrivals, LoadSegment, iter_offsets, parse_shape
+from experimento.workload.arrivals import Arrivals, LoadSegment, count_arrivals, iter_offsets, parse_shape
 from experimento.workload.client import LATE, LoadClient, make_fifo_pool, make_lifo_pool
 from experimento.workload.replay import read_arrival_times
 
@@ -72,7 +72,9 @@ class OpenModel:
 
     @property
     def planned(self) -> int:
-        return sum(1 for _ in self.offsets())
+        if self.replay:
+            return len(read_arrival_times(Path(self.replay)))
+        return count_arrivals(self.arrivals, self._list_segments(), random.Random(self.seed))
 
     @property
     def is_uneven(self) -> bool:
@@ -83,8 +85,10 @@ class OpenModel:
         """Yield each request's start in microseconds from the start of the load. The sequence is reproducible."""
         if self.replay:
             return iter(read_arrival_times(Path(self.replay)))
-        parts = parse_shape(self.shape) if self.shape else (LoadSegment(self.duration, self.rate, self.rate),)
-        return iter_offsets(self.arrivals, parts, random.Random(self.seed))
+        return iter_offsets(self.arrivals, self._list_segments(), random.Random(self.seed))
+
+    def _list_segments(self) -> Sequence[LoadSegment]:
+        return parse_shape(self.shape) if self.shape else (LoadSegment(self.duration, self.rate, self.rate),)
 
 
 def make_open_model(

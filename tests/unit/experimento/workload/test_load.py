@@ -111,6 +111,9 @@ def test_an_address_without_a_path_means_the_status(url: str, asked: str) -> Non
 def test_the_planned_number_of_requests() -> None:
     assert ClosedModel(threads=100, requests=10, pause=1).planned == 1000
     assert OpenModel(rate=200, duration=30).planned == 6000
+    assert OpenModel(rate=10_000, duration=86_400).planned == 864_000_000  # too many to enumerate
+    ramp = OpenModel(rate=0, duration=0, shape="1/s..6/s 3s, 0/s 1s, 2/s 0.6s")
+    assert ramp.planned == len(list(ramp.offsets())) == 12
     poisson = OpenModel(rate=200, duration=30, arrivals=Arrivals.POISSON)
     assert poisson.planned == len(list(poisson.offsets())) == pytest.approx(6000, rel=0.05)
 
