@@ -4,6 +4,8 @@ A client is without service if its request fails, hangs far longer than usual, o
 of these *symptoms* may also occur without a fault, so only a burst of one counts. An outage begins after the last good
 request before its burst. It ends with the first good request after it, or with the last late answer if that comes
 later. If service comes back for a while and then fails again, those are two outages, and the longer one counts.
+
+A late answer that later requests have overtaken has two readings: its client had no service, or it was only slow.
 """
 
 from collections.abc import Iterator, Sequence
@@ -103,6 +105,7 @@ class _Requests:
     is_late: Flags  # it was answered, but only after it hung
     symptoms: list[Flags]  # `is_late` and the others; a request that is not good has exactly one
     usual_latency: float
+    counts_overtaken: bool = True  # an outage lasts until its last late answer, even if later requests are served
 
 
 class _Symptom(NamedTuple):
@@ -147,12 +150,12 @@ def summarize_time_without_service(run: Run, measures: Measures) -> TimeWithoutS
 
 
 def measure_outages(
-    run: Run, measures: Measures, assume_served: int = 0, *, assume_earliest: bool = False
+    run: Run, measures: Measures, assume_served: int = 0, *, assume_earliest: bool = False, count_overtaken: bool = True
 ) -> list[Outage]:
     """Return an outage for each injection; none if no request with a known result followed the first.
 
     `assume_served` of the accepted requests that have no answer count as served. With `assume_earliest`, the work ended
-    as early as the witnesses allow.
+    as early as the witnesses allow. Without `count_overtaken`, an outage ends as soon as a later request is served.
     """
     faults = list_active_faults(run)
     if not faults:
@@ -161,6 +164,7 @@ def measure_outages(
     if assume_earliest:
         measures = assume_earliest_ends(run, measures)
     requests = _read_requests(run, count_as_served(measures, assume_served), faults)
+    requests = replace(requests, counts_overtaken=count_overtaken)
     if not (requests.due >= faults[0].started).any():
         return []
 
@@ -342,7 +346,7 @@ def _locate_stretch(
     next_served = served_at.min(initial=inf)
     if len(later_good) and requests.is_late[last_bad]:  # a closed load's users may pause before they ask again
         next_served = min(next_served, requests.ended[last_bad])
-    first_seen_up = max(next_served, last_late_answer)
+    first_seen_up = max(next_served, last_late_answer) if requests.counts_overtaken else next_served
     last_seen_down = min(first_seen_up, max(requests.sent[last_bad], requests.ended[bad_rows].max()))
     times = (last_seen_up, max(last_seen_up, first_seen_down), requests.due[first_bad], last_seen_down, first_seen_up)
     return Stretch._make((*map(float, times), confidence))

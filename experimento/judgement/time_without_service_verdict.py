@@ -37,7 +37,8 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
 
     unknown = count_unknown_outcomes(run, measures)
     best_case = measure_outages(run, measures, unknown, assume_earliest=True) if unknown or run.ends else outages
-    is_refuted = not all(_is_within(requirement, outage.shortest) for outage in best_case)
+    without_overtaken = measure_outages(run, measures, unknown, assume_earliest=True, count_overtaken=False)
+    is_refuted = not all(_is_within(requirement, outage.shortest) for outage in without_overtaken)
     if is_refuted:
         doubt = _explain_held_process(run)
     elif is_work_untimed(run, measures):
@@ -46,7 +47,11 @@ def judge_time_without_service(requirement: Requirement, run: Run, measures: Mea
         reason = f"{explain_coarse_times(run)}; {describe_resolution(measures)}"
         return make_result(requirement, Verdict.INCONCLUSIVE, reason)
     else:
-        doubt = _explain_missing_evidence(run, outages, unknown) or _explain_weak_evidence(requirement, run, outages)
+        doubt = (
+            _explain_missing_evidence(run, outages, unknown)
+            or _explain_overtaken(requirement, run, best_case, without_overtaken)
+            or _explain_weak_evidence(requirement, run, outages)
+        )
     decided = Verdict.NOT_MET if is_refuted else Verdict.MET
 
     longest = max(outage.seen_duration for outage in outages)
@@ -123,6 +128,27 @@ def _explain_missing_evidence(run: Run, outages: Sequence[Outage], unknown: int)
     if unknown:
         return _("peticiones cuyo resultado no se conoce: {n}", n=count(unknown))
     return explain_unknown_answers(run)
+
+
+def _explain_overtaken(
+    requirement: Requirement, run: Run, outages: Sequence[Outage], without_overtaken: Sequence[Outage]
+) -> str:
+    """Return a doubt if only the wait of requests that later ones overtook exceeds the limit; otherwise "".
+
+    A killed worker's check is sent again after 3 s, while every later one is served at once.
+    """
+    if not any(
+        _is_within(requirement, shorter.duration) and not _is_within(requirement, outage.duration)
+        for outage, shorter in zip(outages, without_overtaken, strict=True)
+    ):
+        return ""
+    metric = "end_to_end_p99" if run.reconciled else "p99"
+    example = f"{metric}<{requirement.value / 1e6:g}s"
+    return _(
+        "solo algunas peticiones esperaron tanto, mientras otras posteriores se servían. Para juzgar esas esperas, "
+        "exija en su lugar una latencia, como {example}",
+        example=example,
+    )
 
 
 def _explain_weak_evidence(requirement: Requirement, run: Run, outages: Sequence[Outage]) -> str:

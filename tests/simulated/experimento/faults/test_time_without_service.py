@@ -163,6 +163,18 @@ def test_an_outage_at_the_undo_does_not_hide_the_scattered_failures_before_it() 
     assert judge(simulate_load(Service(spans)))["verdict"] == "inconclusive"
 
 
+@pytest.mark.parametrize("users", [0, 10])
+@pytest.mark.parametrize("slow_requests", [1, 4])
+def test_a_few_slow_answers_amid_service_have_two_readings(users, slow_requests) -> None:
+    run = simulate_load(Service(), users=users)
+    slow = [record for record in run.records if record.intended > at(INJECTION)][:slow_requests]
+    records = [record._replace(done=record.done + 3_000_000) if record in slow else record for record in run.records]
+    run = replace(run, records=records)
+    assert judge(run)["verdict"] == "inconclusive"
+    assert "una latencia, como p99<2s" in judge(run)["reason"]
+    assert judge(run, "time_without_service<4s")["verdict"] == "met"
+
+
 def test_a_pause_too_brief_to_count_still_prevents_a_stricter_pass() -> None:
     run = simulate_load(down(0.2, mode="pause"))
     assert (measure(run), judge(run, "time_without_service<100ms")["verdict"]) == ([0], "inconclusive")
