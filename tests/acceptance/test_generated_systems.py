@@ -30,7 +30,8 @@ def run_family(family, folder):
     if not seeds:
         pytest.skip("SEEDS has no system of this family")
     is_real_time = draw_system(seeds[0]).command.startswith("faults")  # such a run mostly waits
-    with ThreadPoolExecutor(10 if is_real_time else 2) as pool:
+    # Each engine has a session, and Linux shares the CPU among sessions. Ten at once starve this one's services.
+    with ThreadPoolExecutor(4 if is_real_time else 2) as pool:
         return list(pool.map(lambda seed: run_system(seed, folder / str(seed)), seeds))
 
 
