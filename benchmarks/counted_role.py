@@ -83,6 +83,9 @@ async def _serve_requests(server: Any, queue: str, counter: BatchCounter, batche
             raise SystemExit(f"GET /status: {message['status']}")
 
     broker = import_module("redis").Redis.from_url(os.environ["BROKER_URL"], socket_timeout=None)
+    # The first request starts the API's threads, which would split its batch into two messages. It goes no further.
+    await asyncio.create_task(server(REQUEST, None, check_response))  # a task lets the loop wake the publisher
+    broker.blpop(queue)
     while counter.finished < batches:
         await asyncio.gather(*(server(REQUEST, None, check_response) for _request in range(batch_size)))
         # The publisher polls while a queue has messages, so they wait under another key.
