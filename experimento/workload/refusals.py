@@ -2,7 +2,7 @@
 
 Both answer 401. The refusal is the service's if the same credentials are accepted in a request that was sent after it
 arrived. That is only known later, so a request is first recorded as if its session had expired, and then revised.
-A login that gives the same key again makes it valid, so the transport drops the refusals that such a login has cured.
+A login that gives the same key again makes it valid, so what is accepted after such a login proves no earlier refusal.
 """
 
 import time
@@ -29,7 +29,7 @@ class Refusal(NamedTuple):
     @property
     def is_services(self) -> bool:
         """Whether the credentials have proved to be valid since."""
-        return self.credentials.served_at > self.arrived
+        return self.credentials.valid_at > self.arrived
 
 
 @dataclass(slots=True)

@@ -100,6 +100,13 @@ class Credentials:
     jar: cookies.CookieJar = field(default_factory=cookies.CookieJar)
     has_worked: bool = False  # a request with them was let in
     served_at: float = -inf  # when the latest request that was served with them was sent, by `time.perf_counter`
+    served_before_login: float = -inf  # the same, when the next login began
+    is_revived: bool = False  # they may have expired, and that login gave the same key
+
+    @property
+    def valid_at(self) -> float:
+        """The latest time at which they are known to have been valid without the help of another login."""
+        return self.served_before_login if self.is_revived else self.served_at
 
     def build(self, template: RequestTemplate, request_id: str = "", prepared: Mapping[str, str] = {}) -> BuiltRequest:
         """Return a request with the captured values and the cookies."""
@@ -159,6 +166,8 @@ class Session:
             return self.credentials
         login = self._login
         if login is None or login.cancelled() or (login.done() and not (is_recent and login.exception())):
+            if stale:
+                stale.served_before_login = stale.served_at
             login = self._login = asyncio.create_task(self._log_in())
             login.add_done_callback(lambda task: task.cancelled() or task.exception())  # marks the error as seen
         try:

@@ -178,8 +178,9 @@ class HttpTransport:
         is_same_key = credentials.is_same_key(renewed, self._put)
         self._refusal_log.has_new_keys = not is_same_key
         response = repeated or await self._send(renewed, request_id, values)
-        if is_same_key and not self.latest.is_signed_out:  # the login cured it, so the key had expired
-            self.latest.refusals.clear()
+        # A key that is refused from one login to the next, and after that one too, has not expired.
+        may_have_expired = credentials.has_worked or not self.latest.is_signed_out
+        credentials.is_revived |= is_same_key and may_have_expired
         return response
 
     async def _await_login(self, credentials: Credentials) -> Credentials:

@@ -30,6 +30,7 @@ from experimento.workload.turnover import Turnover
 from tests.support.made_run import make_run
 from tests.support.raw_server import answering, response
 from tests.support.stub import Handler, serving
+from tests.support.waiting import wait_until
 
 PLAIN = "[put]\nurl = '${URL}'\n"
 WITH_TOKEN = PLAIN + "token = 'token-0'\n"
@@ -380,8 +381,26 @@ def test_an_expiry_is_no_failure_if_the_login_gives_the_same_key(run_load, model
     text = "[[setup]]\nurl = '${URL}/login'\n" + PLAIN if is_cookie else WITH_LOGIN
     with answering(service) as server:
         summary = run_load(server.url, model, text, "failed==0")
-    assert (summary["verdict"], summary["requests"]["accepted"]) == ("met", 200)
-    assert service.logins == 4
+    requests = summary["requests"]
+    outrun = requests["unknown"] if isinstance(model, OpenModel) else 0  # after a stall, over 60 may share one login
+    assert (summary["verdict"], requests["accepted"]) == ("inconclusive" if outrun else "met", 200 - outrun)
+    assert service.logins == 4 or outrun
+
+
+def test_a_key_that_expires_again_before_a_request_is_repeated_refutes_nothing(run_load):
+    service = Reviver(10)
+    requests_since_renewal = itertools.count()
+
+    def hold_first_repeat(request):
+        if service.logins == 2 and next(requests_since_renewal) == 0:
+            wait_until(lambda: not service.left or service.logins > 2, 5)  # the other user has used the key up
+            return response(status=401)
+        return service(request)
+
+    with answering(hold_first_repeat) as server:
+        summary = run_load(server.url, ClosedModel(2, 30, 0), WITH_LOGIN, "failed==0")
+    assert summary["verdict"] != "not_met"
+    assert summary["requests"]["refused"] == 0
 
 
 @pytest.mark.parametrize("model", [ClosedModel(1, 200, 0), ClosedModel(8, 25, 0)])
