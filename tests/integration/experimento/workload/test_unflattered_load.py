@@ -377,14 +377,14 @@ class Reviver:
 @pytest.mark.parametrize("model", [ClosedModel(1, 200, 0), ClosedModel(8, 25, 0), OpenModel(200, 1)])
 @pytest.mark.parametrize("is_cookie", [False, True])
 def test_an_expiry_is_no_failure_if_the_login_gives_the_same_key(run_load, model, is_cookie):
-    service = Reviver(60, is_cookie=is_cookie)
+    # After a stall, all the rest of an open load may wait for one login, so its key must last for them.
+    uses, logins = (110, 2) if isinstance(model, OpenModel) else (60, 4)
+    service = Reviver(uses, is_cookie=is_cookie)
     text = "[[setup]]\nurl = '${URL}/login'\n" + PLAIN if is_cookie else WITH_LOGIN
     with answering(service) as server:
         summary = run_load(server.url, model, text, "failed==0")
-    requests = summary["requests"]
-    outrun = requests["unknown"] if isinstance(model, OpenModel) else 0  # after a stall, over 60 may share one login
-    assert (summary["verdict"], requests["accepted"]) == ("inconclusive" if outrun else "met", 200 - outrun)
-    assert service.logins == 4 or outrun
+    assert (summary["verdict"], summary["requests"]["accepted"]) == ("met", 200)
+    assert service.logins == logins
 
 
 def test_a_key_that_expires_again_before_a_request_is_repeated_refutes_nothing(run_load):
